@@ -10,20 +10,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
 use crate::sinks::{Opened, SinkShard};
 
-/// Every kind of sink in this build. To add one, create a folder beside this file and add a line
-/// here.
-const KINDS: &[SinkKind] = &[
-    #[cfg(feature = "lake")]
-    super::lake::KIND,
-    #[cfg(feature = "jsonl")]
-    super::jsonl::KIND,
-    #[cfg(feature = "postgres")]
-    super::postgres::KIND,
-    #[cfg(test)]
-    super::toy::KIND,
-];
+inventory::collect!(SinkKind);
 
-/// A kind of sink.
+/// A kind of sink. Each connector registers its own with `inventory::submit!`.
 #[derive(Debug)]
 pub(super) struct SinkKind {
     /// `kind` in an export file.
@@ -100,7 +89,9 @@ pub struct SinkSpec {
 pub fn parse(spec: &SinkSpec) -> Result<SinkConfig> {
     let section = format!("[[sink]] \"{}\"", spec.name);
     let Some(kind) = kind(&spec.kind) else {
-        let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
+        let mut names: Vec<_> =
+            inventory::iter::<SinkKind>.into_iter().map(|kind| kind.name).collect();
+        names.sort_unstable();
         let names = kit::one_of(&names);
         let what = format!("{section}: there is no sink of kind \"{}\"; use {names}", spec.kind);
         return Err(Error::new(ErrorKind::Config, what));
@@ -115,7 +106,7 @@ pub fn location_settings(name: &str) -> &'static [&'static str] {
 }
 
 fn kind(name: &str) -> Option<&'static SinkKind> {
-    KINDS.iter().find(|kind| kind.name == name)
+    inventory::iter::<SinkKind>.into_iter().find(|kind| kind.name == name)
 }
 
 /// Opens a sink for one shard; from then on the target refuses older epochs.
@@ -164,7 +155,7 @@ mod tests {
         let url = toml::toml! { url = "${env:ORDERS_DB}" };
         assert!(matches!(read("postgres", url), Ok(SinkConfig::Postgres(_))));
         let error = read("kafka", path()).unwrap_err().to_string();
-        assert!(error.contains("use lake, jsonl, postgres or toy"), "{error}");
+        assert!(error.contains("use jsonl, lake, postgres or toy"), "{error}");
     }
 
     #[test]

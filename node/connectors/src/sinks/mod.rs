@@ -5,7 +5,7 @@
 //! does everything between the log and the target: order, repeats, losses, batching, retries. A
 //! sink builds units from the changes that it is given, and commits them.
 //!
-//! To add a sink, create its folder, declare it here, and add a line to the list in `config.rs`.
+//! To add a sink, create its folder and declare it here.
 
 mod batch;
 mod config;

@@ -1,5 +1,5 @@
 //! The smallest possible sink, in memory. It shows what a connector has to implement, and tests
-//! that one file and its lines in the lists are enough.
+//! that one file and its `mod` line are enough.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,11 +15,11 @@ use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::contract::{Target, keeps_the_contract};
 use crate::sinks::{Committed, Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
 
-pub(super) const KIND: SinkKind = SinkKind {
+inventory::submit!(SinkKind {
     name: "toy",
     location_settings: &[],
     read: |section, table| parse::<Toy>(section, table).map(|toy| SinkConfig::Other(Arc::new(toy))),
-};
+});
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]

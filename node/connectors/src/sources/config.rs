@@ -9,20 +9,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
 use crate::sources::Source;
 
-/// Every kind of source in this build. To add one, create a folder beside this file and add a line
-/// here.
-const KINDS: &[SourceKind] = &[
-    #[cfg(feature = "embedded")]
-    super::embedded::KIND,
-    #[cfg(feature = "datagen")]
-    super::datagen::KIND,
-    #[cfg(feature = "dynamodb")]
-    super::dynamodb::KIND,
-    #[cfg(feature = "redis")]
-    super::redis::KIND,
-];
+inventory::collect!(SourceKind);
 
-/// A kind of source, before its settings are read.
+/// A kind of source. Each connector registers its own with `inventory::submit!`.
 #[derive(Debug)]
 pub(super) struct SourceKind {
     /// `kind` in an export file.
@@ -64,8 +53,11 @@ impl SourceConfig {
         let mut table = spec.as_ref().clone();
         let name = table.remove("kind");
         let name = name.as_ref().and_then(toml::Value::as_str).unwrap_or_default();
-        let Some(kind) = KINDS.iter().find(|kind| kind.name == name) else {
-            let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
+        let Some(kind) = inventory::iter::<SourceKind>.into_iter().find(|kind| kind.name == name)
+        else {
+            let mut names: Vec<_> =
+                inventory::iter::<SourceKind>.into_iter().map(|kind| kind.name).collect();
+            names.sort_unstable();
             let names = kit::one_of(&names);
             let what = format!("{section}: there is no source of kind \"{name}\"; use {names}");
             return Err(Error::new(ErrorKind::Config, what));

@@ -2,8 +2,8 @@
 //!
 //! A source lists its shards. For each, a reader takes an [`Anchor`], commits it, and then reads
 //! the stream from there and the snapshot's chunks alongside. Merging the two is the reader's job
-//! (`capture/` in the node), not the source's. To add a source, create its folder, declare it here,
-//! and add a line to the list in `config.rs`.
+//! (`capture/` in the node), not the source's. To add a source, create its folder and declare it
+//! here.
 
 use std::sync::Arc;
 use std::time::Duration;

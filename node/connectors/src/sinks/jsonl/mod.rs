@@ -63,8 +63,7 @@ impl JsonlConfig {
     }
 }
 
-/// Its entry in the list of sinks.
-pub(super) const KIND: SinkKind = SinkKind {
+inventory::submit!(SinkKind {
     name: "jsonl",
     location_settings: &["path", "stdout"],
     read: |section, table| {
@@ -72,7 +71,7 @@ pub(super) const KIND: SinkKind = SinkKind {
         config.validate()?;
         Ok(SinkConfig::Jsonl(config))
     },
-};
+});
 
 #[async_trait]
 impl SinkSettings for JsonlConfig {

@@ -53,8 +53,7 @@ const UPLOADS_MAX: usize = 4;
 /// How many races a check runs.
 const RACES: u32 = 3;
 
-/// Its entry in the list of sinks.
-pub(super) const KIND: SinkKind = SinkKind {
+inventory::submit!(SinkKind {
     name: "lake",
     location_settings: &["path", "endpoint"],
     read: |section, table| {
@@ -62,7 +61,7 @@ pub(super) const KIND: SinkKind = SinkKind {
         config.validate()?;
         Ok(SinkConfig::Lake(config))
     },
-};
+});
 
 #[async_trait]
 impl SinkSettings for LakeConfig {

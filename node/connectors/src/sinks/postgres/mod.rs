@@ -59,8 +59,7 @@ const SYSTEM: &str = "the database";
 /// of locks for all sessions together.
 const TABLES_MAX: usize = 64;
 
-/// Its entry in the list of sinks.
-pub(super) const KIND: SinkKind = SinkKind {
+inventory::submit!(SinkKind {
     name: "postgres",
     location_settings: &["url", "host", "port", "database", "schema"],
     read: |section, table| {
@@ -68,7 +67,7 @@ pub(super) const KIND: SinkKind = SinkKind {
         config.validate()?;
         Ok(SinkConfig::Postgres(config))
     },
-};
+});
 
 #[async_trait]
 impl SinkSettings for PostgresConfig {

@@ -39,11 +39,10 @@ const CHUNKS_MAX: u64 = 256;
 /// How long a page waits if the stream has not been opened yet.
 const WAIT: Duration = Duration::from_millis(20);
 
-/// Its entry in the list of sources.
-pub(in crate::sources) const KIND: SourceKind = SourceKind {
+inventory::submit!(SourceKind {
     name: "datagen",
     read: |section, table| parse(section, table).map(SourceConfig::Datagen),
-};
+});
 
 #[async_trait]
 impl SourceSettings for DatagenConfig {

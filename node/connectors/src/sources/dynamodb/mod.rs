@@ -53,11 +53,10 @@ use crate::kit::{backoff, clock, parse};
 use crate::sources::config::{SourceConfig, SourceKind, SourceSettings};
 use crate::sources::{Anchor, ChangeStream, ChunkReader, Rows, Source, SourceTraits};
 
-/// Its entry in the list of sources.
-pub(in crate::sources) const KIND: SourceKind = SourceKind {
+inventory::submit!(SourceKind {
     name: "dynamodb",
     read: |section, table| parse(section, table).map(SourceConfig::Dynamodb),
-};
+});
 
 #[async_trait]
 impl SourceSettings for DynamodbConfig {

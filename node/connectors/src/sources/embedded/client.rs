@@ -24,11 +24,10 @@ const WINDOW_BYTES: u32 = 4 << 20;
 /// What errors call the settings.
 const SECTION: &str = "[source]";
 
-/// Its entry in the list of sources.
-pub(in crate::sources) const KIND: SourceKind = SourceKind {
+inventory::submit!(SourceKind {
     name: "embedded",
     read: |section, table| parse(section, table).map(SourceConfig::Embedded),
-};
+});
 
 #[async_trait]
 impl SourceSettings for EmbeddedConfig {

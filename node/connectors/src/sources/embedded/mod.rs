@@ -25,7 +25,6 @@ mod stream;
 mod writer;
 
 pub use client::Embedded;
-pub(super) use client::KIND;
 pub use config::EmbeddedConfig;
 pub use error::StoreError;
 pub use keys::{Revision, SLOTS, Slots};

@@ -72,11 +72,10 @@ const PAGE_WAIT: Duration = Duration::from_millis(500);
 /// Name of the shard of a whole cluster.
 const CLUSTER: &str = "cluster";
 
-/// Its entry in the list of sources.
-pub(in crate::sources) const KIND: SourceKind = SourceKind {
+inventory::submit!(SourceKind {
     name: "redis",
     read: |section, table| parse(section, table).map(SourceConfig::Redis),
-};
+});
 
 #[async_trait]
 impl SourceSettings for RedisConfig {
