@@ -6,10 +6,7 @@
 //!   EXPORT-SHARD.desk-EPOCH-RANDOM/   where an owner writes its next position
 //! ```
 //!
-//! An owner writes a position in its [`Desk`], after syncing the lines that it covers, and then
-//! renames it over the previous one. Every opening removes the desks of earlier owners, after which
-//! their renames fail. So an owner that was suspended at any point is fenced, and nobody has to
-//! wait for it, as would be the case with a lock.
+//! An owner syncs its lines, then puts the position that covers them through its [`OwnerFolder`].
 //!
 //! Each opening has a unique number, never less than its epoch, and only appends to files with that
 //! number. Whatever an owner writes after it was fenced is therefore beyond the end that its
@@ -25,7 +22,7 @@ use tidegate_proto::Sequence;
 use tidegate_proto::v1::Progress;
 
 use super::Lines;
-use super::owner_folder::{Desk, allow_missing, fenced};
+use super::fence::{OwnerFolder, allow_missing, fenced};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{explain_io, path_part};
 use crate::sinks::{Committed, SinkShard};
@@ -38,7 +35,7 @@ pub(super) struct Files {
     folder: PathBuf,
     /// `EXPORT-SHARD`.
     stem: String,
-    desk: Desk,
+    own_folder: OwnerFolder,
     rotate_bytes: u64,
     position: Position,
 }
@@ -108,12 +105,13 @@ impl Files {
         let stem = stem(shard);
         let epoch = shard.epoch.0;
         let ours = read_position(&folder, &stem)?.is_of(shard)?;
-        let desk = Desk::create(&folder, &stem, epoch, if ours { epoch } else { u64::MAX })?;
+        let own_folder =
+            OwnerFolder::create(&folder, &stem, epoch, if ours { epoch } else { u64::MAX })?;
         let position = Position { epoch, uid: shard.uid.clone(), ..Position::default() };
-        let mut files = Self { folder, stem, desk, rotate_bytes, position };
+        let mut files = Self { folder, stem, own_folder, rotate_bytes, position };
         let found = files.read_position()?;
         if let Err(error) = found.admits(shard) {
-            files.desk.remove()?;
+            files.own_folder.remove()?;
             return Err(error);
         }
         let taken = found.end();
@@ -223,7 +221,7 @@ impl Files {
             Error::new(ErrorKind::Corrupt, "encode a jsonl position").because(error)
         })?;
         let doing = |error: io::Error| explain("replace the position", &error);
-        if !self.desk.put(&bytes, &position_path(&self.folder, &self.stem)).map_err(doing)? {
+        if !self.own_folder.put(&bytes, &position_path(&self.folder, &self.stem)).map_err(doing)? {
             return Err(self.replaced());
         }
         sync_folder(&self.folder).map_err(doing)?;
@@ -385,13 +383,13 @@ mod tests {
     }
 
     #[test]
-    fn an_older_owner_is_refused_and_leaves_no_desk() {
+    fn an_older_owner_is_refused_and_leaves_no_folder() {
         let folder = tempfile::tempdir().unwrap();
         let new = open(folder.path(), 5);
-        let refused = Desk::create(folder.path(), "e-s", 4, 4).unwrap_err();
+        let refused = OwnerFolder::create(folder.path(), "e-s", 4, 4).unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Fenced, "{refused}");
         let names = fs::read_dir(folder.path()).unwrap().map(|it| it.unwrap().file_name());
-        let desks = names.filter(|name| name.to_string_lossy().contains(".desk-")).count();
-        assert_eq!(desks, 1, "{new:?}");
+        let folders = names.filter(|name| name.to_string_lossy().contains(".desk-")).count();
+        assert_eq!(folders, 1, "{new:?}");
     }
 }

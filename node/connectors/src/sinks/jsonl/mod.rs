@@ -6,9 +6,9 @@
 //! again. Standard output cannot be asked what it has: after a restart, changes since the last
 //! checkpoint are repeated.
 
+mod fence;
 mod files;
 mod line;
-mod owner_folder;
 
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};

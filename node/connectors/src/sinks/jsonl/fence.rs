@@ -1,4 +1,7 @@
-//! A folder in which one owner writes a shard's position files. Removing it fences that owner.
+//! The fence: an owner writes its positions in a folder of its own, which the next owner removes.
+//!
+//! A position counts once it is renamed out of that folder. So an owner that was suspended at any
+//! point is fenced, and nobody has to wait for it, as would be the case with a lock.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind as Io, Write as _};
@@ -7,18 +10,18 @@ use std::path::{Path, PathBuf};
 use super::files::explain;
 use crate::error::{Error, ErrorKind, Result};
 
-/// The file that is being written in a desk.
+/// The file that is being written in an owner's folder.
 const DRAFT: &str = "new.json";
-/// How often to retry the removal of a desk that is in use.
+/// How often to retry the removal of a folder that is in use.
 const TRIES_MAX: u32 = 16;
 
 /// The folder in which an owner writes files before it moves them into place.
 #[derive(Debug)]
-pub(super) struct Desk(PathBuf);
+pub(super) struct OwnerFolder(PathBuf);
 
-impl Desk {
-    /// Creates a desk, then removes those of owners with epochs up to `upto`. If two owners do this
-    /// at once, at least one finds the other's desk. `Fenced` if a newer owner has one.
+impl OwnerFolder {
+    /// Creates a folder, then removes those of owners with epochs up to `upto`. If two owners do this
+    /// at once, at least one finds the other's folder. `Fenced` if a newer owner has one.
     pub(super) fn create(folder: &Path, stem: &str, epoch: u64, upto: u64) -> Result<Self> {
         let doing = |error: io::Error| explain("create the owner's folder", &error);
         let start = format!("{stem}.desk-");
@@ -37,7 +40,7 @@ impl Desk {
     }
 
     /// Replaces the file `path` by `bytes`. The content is durable afterwards, the name is not.
-    /// Returns false if this desk was removed; the file is then unchanged.
+    /// Returns false if this folder was removed; the file is then unchanged.
     pub(super) fn put(&self, bytes: &[u8], path: &Path) -> io::Result<bool> {
         let draft = self.0.join(DRAFT);
         let put = File::create(&draft).and_then(|mut file| {
@@ -51,7 +54,7 @@ impl Desk {
         }
     }
 
-    /// Removes the desk. From then on its owner can neither write in it nor move a file out of it,
+    /// Removes the folder. From then on its owner can neither write in it nor move a file out of it,
     /// whatever it was about to do.
     pub(super) fn remove(&self) -> Result<()> {
         let doing = |error: io::Error| explain("fence earlier owners", &error);
@@ -66,7 +69,7 @@ impl Desk {
         Err(Error::new(ErrorKind::Unavailable, what))
     }
 
-    /// The owner's epoch, if this is a desk.
+    /// The owner's epoch, if this is an owner's folder.
     fn epoch(&self, start: &str) -> Option<u64> {
         let rest = self.0.file_name()?.to_str()?.strip_prefix(start)?;
         rest.split_once('-')?.0.parse().ok()
