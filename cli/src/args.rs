@@ -164,7 +164,8 @@ impl Common {
         let file = self.access_token_file.as_ref().or(context.access_token_file.as_ref());
         let Some(file) = file else { return Ok(None) };
         let fail = |why: &str| Failure::usage(format!("token in {}: {why}", file.display()));
-        let token = std::fs::read_to_string(file).map_err(|error| fail(&error.to_string()))?;
+        let token =
+            tidegate_transport::read_secret(file).map_err(|error| fail(&error.to_string()))?;
         match token.trim() {
             "" => Err(fail("the file is empty")),
             token => Ok(Some(token.to_owned())),

@@ -47,7 +47,7 @@ pub(crate) async fn keep_certificate(tls: Arc<Tls>) {
                 let days = left.as_secs() / 86_400;
                 tracing::warn!(
                     days,
-                    "this node's certificate ends soon; see `tidegate cert renew`"
+                    "this node's certificate or its authority ends soon; see `tidegate cert renew`"
                 );
             }
         }
@@ -55,8 +55,8 @@ pub(crate) async fn keep_certificate(tls: Arc<Tls>) {
     }
 }
 
-/// How long the program's own certificate is still valid; zero if it has ended.
+/// How long the program's own certificate and its authorities are still valid; zero if one has ended.
 pub(crate) fn left(tls: &Tls) -> Option<Duration> {
     let now = SystemTime::UNIX_EPOCH + Duration::from_millis(clock::now_ms().unsigned_abs());
-    Some(tls.certificate()?.ends.duration_since(now).unwrap_or_default())
+    Some(tls.ends()?.duration_since(now).unwrap_or_default())
 }

@@ -12,6 +12,7 @@ mod files;
 mod invitation;
 mod pem;
 mod stream;
+mod text;
 mod tls;
 
 #[cfg(test)]
@@ -24,4 +25,5 @@ pub use crate::error::{Error, Result};
 pub use crate::files::{Files, OwnFiles};
 pub use crate::invitation::{Invitation, InvitedIdentity};
 pub use crate::stream::Stream;
+pub use crate::text::read_secret;
 pub use crate::tls::{Protocol, Tls, TrustedClients};

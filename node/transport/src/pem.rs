@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::error::{Error, Result};
+use crate::text::as_utf8;
 
 /// No chain of certificates is anywhere near this size.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -101,16 +102,7 @@ fn without(path: &Path, text: &[u8], wanted: &str) -> Error {
 
 /// The text as UTF-8 without a byte-order mark, and without spaces around lines.
 fn text(content: &[u8]) -> Vec<u8> {
-    let wide = |pairs: &[u8], join: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = pairs.chunks_exact(2).map(|pair| join([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units).into_bytes()
-    };
-    let text = match content {
-        [0xEF, 0xBB, 0xBF, rest @ ..] => rest.to_vec(),
-        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => content.to_vec(),
-    };
+    let text = as_utf8(content);
     let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));
     lines.map(<[u8]>::trim_ascii).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(&b'\n')
 }

@@ -264,3 +264,17 @@ fn a_collection_may_have_authorities_that_are_not_usable() {
     let error = open(odd.to_owned()).unwrap_err().to_string();
     assert!(error.ends_with("all.pem has no certificate that is usable"), "{error}");
 }
+
+#[test]
+fn a_certificate_lasts_no_longer_than_the_last_trusted_authority() {
+    let folder = tempfile::tempdir().unwrap();
+    let (authority, root) = Authority::create().unwrap();
+    let issued = authority.issue(&node("a")).unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let ended = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    let open = |trusted: &str| Tls::open(save(folder.path(), trusted, &issued)).unwrap();
+    assert_eq!(open(&ended).ends(), Some(params.not_after.into()));
+    let both = open(&format!("{ended}{}", root.certificate));
+    assert_eq!(both.ends(), Some(both.certificate().unwrap().ends));
+}

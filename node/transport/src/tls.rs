@@ -42,6 +42,7 @@ struct Current {
     server: Option<Server>,
     clients: TrustedClients,
     certificate: Option<Certificate>,
+    ends: Option<SystemTime>,
 }
 
 #[derive(Debug)]
@@ -123,6 +124,12 @@ impl Tls {
         self.current().certificate.clone()
     }
 
+    /// When the program's own certificate ends, or before it an authority that it depends on.
+    #[must_use]
+    pub fn ends(&self) -> Option<SystemTime> {
+        self.current().ends
+    }
+
     /// To read the certificates of clients.
     #[must_use]
     pub fn clients(&self) -> TrustedClients {
@@ -177,12 +184,13 @@ impl Current {
             _ => None,
         };
         let certificate = key.as_ref().map(|key| Certificate::read(&key.cert[0])).transpose()?;
+        let ends = key.as_ref().and_then(|key| first_end(&key.cert, &contents.authorities));
         // The authorities of a machine vouch for servers, not for our clients.
         let server = key.as_ref().filter(|_| files.ca.is_some());
         let server = server.map(|key| Server::new(&provider, &roots, key)).transpose()?;
         let client = client(&provider, roots, key)?;
         let clients = TrustedClients { own: own_authorities(&provider, &contents.authorities)? };
-        Ok(Self { contents, client, server, clients, certificate })
+        Ok(Self { contents, client, server, clients, certificate, ends })
     }
 }
 
@@ -238,6 +246,12 @@ fn roots(file: Option<&Path>, authorities: &[CertificateDer<'static>]) -> Result
         }
         _ => Ok(roots),
     }
+}
+
+/// Collections keep authorities that are no longer used, so of `trusted` only the last to end counts.
+fn first_end(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Option<SystemTime> {
+    let end = |it: &CertificateDer<'_>| Certificate::read(it).ok().map(|it| it.ends);
+    chain.iter().filter_map(end).chain(trusted.iter().filter_map(end).max()).min()
 }
 
 fn is_usable(authority: &CertificateDer<'static>) -> bool {

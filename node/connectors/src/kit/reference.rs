@@ -1,11 +1,13 @@
 //! `${env:NAME}` and `${file:PATH}`: references to secrets that are stored elsewhere.
 
+use tidegate_transport::read_secret;
+
 use crate::error::{Error, ErrorKind, Result};
 
 /// Replaces `${env:NAME}` and `${file:PATH}` in `text` by what they refer to.
 ///
 /// Call it on the node that uses the value, at the time of use. Never store, log or send the
-/// result. `${file:}` drops one newline at the end.
+/// result. `${file:}` drops a byte-order mark, and one line end at the end.
 pub fn resolve(text: &str) -> Result<String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -29,8 +31,7 @@ fn look_up(reference: &str) -> Result<String> {
                 "environment variable {name} is not set for this node; set it and restart"
             ))
         }),
-        Some(("file", path)) => std::fs::read_to_string(path)
-            .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
+        Some(("file", path)) => read_secret(path.as_ref())
             .map_err(|error| refuse(format!("read the file {path} on this node")).because(error)),
         _ => Err(refuse(format!(
             "`${{{reference}}}` is neither `${{env:NAME}}` nor `${{file:PATH}}`"

@@ -58,9 +58,10 @@ fn certificate(left: Duration) -> Check {
         name: "certificate".to_owned(),
         passed: left >= CERTIFICATE_WARNING,
         detail: format!("valid for {} more days", left.as_secs() / 86_400),
-        remedy: "replace it, for example with `tidegate cert renew`; the node takes up the new \
-                 files by itself"
-            .to_owned(),
+        remedy:
+            "replace it, for example with `tidegate cert renew`, or its authority if that ends \
+                 first; the node takes up the new files by itself"
+                .to_owned(),
     }
 }
 

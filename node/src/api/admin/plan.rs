@@ -14,6 +14,7 @@ use tidegate_raft_store::State;
 
 use crate::api::admin::changes::{MOVE, changes, step};
 use crate::api::admin::outlook;
+use crate::api::admin::redact;
 use crate::cluster::Control;
 use crate::config::{self, ExportSpec};
 
@@ -85,6 +86,7 @@ pub(super) async fn checks(text: &str) -> Result<Vec<Check>> {
             .map(|check| Check { name: format!("sink {}: {}", sink.name, check.name), ..check });
         checks.extend(named);
     }
+    checks.extend(redact::check(text));
     Ok(checks)
 }
 

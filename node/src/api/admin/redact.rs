@@ -1,6 +1,6 @@
 //! Secrets that an export file contains itself, in place of references.
 
-use tidegate_proto::v1::Export;
+use tidegate_proto::v1::{Check, Export};
 use tonic::Request;
 
 use crate::access::Caller;
@@ -16,6 +16,19 @@ pub(super) fn exports_for<T>(request: &Request<T>, exports: Vec<Export>) -> Vec<
     }
     let redact = |export: Export| Export { spec: without_secrets(&export.spec), ..export };
     exports.into_iter().map(redact).collect()
+}
+
+/// A warning if `spec` contains secrets. It passes: released versions have accepted such files.
+pub(super) fn check(spec: &str) -> Option<Check> {
+    secrets_of(spec).filter(|secrets| !secrets.is_empty())?;
+    let detail = "warning: the file contains a secret, which every node stores and operators can see; \
+                  write ${env:NAME} or ${file:PATH} in its place";
+    Some(Check {
+        name: "secrets".to_owned(),
+        passed: true,
+        detail: detail.to_owned(),
+        ..Check::default()
+    })
 }
 
 /// What is secret in the value of a setting: all of it, or the password in a URL. References such as
@@ -86,6 +99,7 @@ mod tests {
         let hidden = without_secrets(spec);
         assert_eq!(hidden, spec.replace("hush2", "***").replace("hush", "***"));
         assert!(hidden.contains("${env:KEY}") && hidden.contains("# mine"));
+        assert!(check(spec).is_some() && check("password = \"${env:A}\"").is_none());
         let with_login = "[source]\nendpoint = \"redis://u:hush@host\"\n";
         assert_eq!(without_secrets(with_login), with_login.replace("hush", "***"));
         let escaped = "[source]\npassword = \"h\\u0075sh\"\n";
