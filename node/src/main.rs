@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use rustix::process::{
+    DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+};
 use tidegate_node::config::{self, NodeConfig, NodeFlags};
 use tidegate_node::error::{Error, ErrorKind, Result};
 #[cfg(feature = "embedded")]
@@ -85,6 +87,7 @@ fn main() -> ExitCode {
     telemetry::start_logging();
     // Secrets are in memory, so a crash must not write it to a disk. Root can still attach a debugger.
     set_dumpable_behavior(DumpableBehavior::NotDumpable).expect("Linux has this setting");
+    allow_more_files();
     // One TLS library for all clients, chosen once per process.
     drop(rustls::crypto::ring::default_provider().install_default());
     let cli = Cli::parse();
@@ -102,6 +105,14 @@ fn main() -> ExitCode {
             tracing::error!(error = %error, "exiting");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Shells allow 1024 open files, connections included, unless a program asks for more.
+fn allow_more_files() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(error = %error, "could not raise the limit of open files");
     }
 }
 

@@ -39,6 +39,8 @@ use crate::watchdog::Watchdog;
 
 /// How long a shutdown waits for readers and writers to drain.
 const DRAIN_WAIT: Duration = Duration::from_secs(20);
+/// Everybody may send a health check, which only names a service.
+const HEALTH_BYTES_MAX: usize = 1024;
 
 /// A running node. Dropping it is like a crash; [`Node::stop`] drains it first.
 #[derive(Debug)]
@@ -183,7 +185,7 @@ async fn services(
         .add_service(ExchangeServer::new(batches).max_encoding_message_size(bytes))
         .add_service(FeedServer::new(feed).max_encoding_message_size(bytes))
         .add_service(AdminServer::new(admin))
-        .add_service(health_service)
+        .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }
 
 fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::extract::connect_info::Connected;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::serve::IncomingStream;
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -53,7 +54,8 @@ pub async fn serve_pages(
         .route("/livez", get(|| async { "live\n" }))
         .route("/readyz", get(readyz))
         .with_state(Pages { metrics, ready });
-    let pages = security.protect(pages).into_make_service_with_connect_info::<Peer>();
+    let pages = security.protect(pages).layer(axum::middleware::map_response(close));
+    let pages = pages.into_make_service_with_connect_info::<Peer>();
     let encryption = security.encryption.clone();
     let incoming = Incoming::new(listener, Protocol::Http, encryption, &security.limits);
     let served = tokio::select! {
@@ -61,6 +63,11 @@ pub async fn serve_pages(
         ended = upkeep => ended,
     };
     served.map_err(fail)
+}
+
+/// Tells the caller not to keep the connection: an idle one would be ended before the next scrape.
+async fn close(answer: Response) -> impl IntoResponse {
+    ([(header::CONNECTION, "close")], answer)
 }
 
 impl Connected<IncomingStream<'_, Incoming>> for Peer {

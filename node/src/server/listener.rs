@@ -2,27 +2,27 @@
 //!
 //! A caller has [`Limits::handshake_s`] to begin, and its handshake does not hold up others.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tidegate_connectors::kit::OwnedTask;
 use tidegate_transport::{Protocol, Stream, Tls};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tonic::transport::server::Connected;
 
 use crate::access::{Peer, Presented};
 use crate::config::Limits;
+use crate::server::connection::{Connection, Deadline, ENCRYPT};
+use crate::server::slots::{Slot, Slots};
 use crate::telemetry;
 
 /// Connections that are ready before the server takes them.
@@ -33,7 +33,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The first byte of every TLS connection: the type of a handshake record (RFC 8446, 5.1).
 const TLS_HANDSHAKE: u8 = 22;
-const ENCRYPT: &str = "this endpoint accepts only encrypted connections: use https://";
 
 /// Which connections a listener accepts. By default, all that are not encrypted.
 #[derive(Clone, Default)]
@@ -75,53 +74,6 @@ struct Door {
     patience: Duration,
 }
 
-/// Room for one connection, until it is dropped.
-#[derive(Debug)]
-struct Slot {
-    _total: OwnedSemaphorePermit,
-    address: IpAddr,
-    taken: Arc<Mutex<HashMap<IpAddr, usize>>>,
-}
-
-/// Room for connections, in total and for each address.
-#[derive(Debug)]
-struct Room {
-    total: Arc<Semaphore>,
-    per_address: usize,
-    taken: Arc<Mutex<HashMap<IpAddr, usize>>>,
-}
-
-impl Room {
-    fn new(limits: &Limits) -> Self {
-        let total = Arc::new(Semaphore::new(limits.connections));
-        Self { total, per_address: limits.connections_per_address, taken: Arc::default() }
-    }
-
-    /// `None` if there is none left for this address.
-    fn take(&self, address: IpAddr) -> Option<Slot> {
-        let total = Arc::clone(&self.total).try_acquire_owned().ok()?;
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = taken.entry(address).or_default();
-        if *count >= self.per_address {
-            return None;
-        }
-        *count += 1;
-        Some(Slot { _total: total, address, taken: Arc::clone(&self.taken) })
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = taken.get_mut(&self.address) {
-            *count -= 1;
-            if *count == 0 {
-                taken.remove(&self.address);
-            }
-        }
-    }
-}
-
 impl Incoming {
     /// Accepts as many connections at a time as `limits` allow, and closes further ones.
     pub(super) fn new(
@@ -135,12 +87,12 @@ impl Incoming {
         let encrypted_only = Arc::new(AtomicBool::new(encryption.is_required()));
         let patience = Duration::from_secs(limits.handshake_s);
         let door = Door { encryption, protocol, encrypted_only, ready: sender, patience };
-        let accepting = OwnedTask::spawn(accept(listener, door, Room::new(limits)));
+        let accepting = OwnedTask::spawn(accept(listener, door, Slots::new(limits)));
         Ok(Self { ready, address, _accepting: accepting })
     }
 }
 
-async fn accept(listener: TcpListener, door: Door, room: Room) {
+async fn accept(listener: TcpListener, door: Door, slots: Slots) {
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -152,7 +104,7 @@ async fn accept(listener: TcpListener, door: Door, room: Room) {
             }
         };
         match accepted {
-            Ok((stream, from)) => match room.take(from.ip().to_canonical()) {
+            Ok((stream, from)) => match slots.take(from.ip().to_canonical()) {
                 Some(slot) => drop(tokio::spawn(door.clone().admit(stream, slot))),
                 None => telemetry::refused_connection("limit"),
             },
@@ -170,7 +122,8 @@ impl Door {
         match timeout(self.patience, self.meet(stream, slot.address)).await {
             Ok(Ok(Some((stream, peer)))) => {
                 let encrypted_only = Arc::clone(&self.encrypted_only);
-                let connection = Connection { stream, peer, encrypted_only, _slot: slot };
+                let deadline = Some(Deadline::new(self.protocol, self.patience));
+                let connection = Connection { stream, peer, encrypted_only, deadline, _slot: slot };
                 // Fails if the server has stopped.
                 drop(self.ready.send(connection).await);
             }
@@ -272,66 +225,5 @@ impl axum::serve::Listener for Incoming {
     fn local_addr(&self) -> io::Result<Peer> {
         let address = self.address.ip();
         Ok(Peer { address, is_encrypted: false, certificate: None })
-    }
-}
-
-/// A connection from a caller.
-#[derive(Debug)]
-pub(super) struct Connection {
-    stream: Stream,
-    peer: Peer,
-    encrypted_only: Arc<AtomicBool>,
-    _slot: Slot,
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        if matches!(this.stream, Stream::Plain(_)) && this.encrypted_only.load(Ordering::Relaxed) {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, ENCRYPT)));
-        }
-        Pin::new(&mut this.stream).poll_read(cx, into)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -1,7 +1,9 @@
 //! The node's listeners: gRPC, and HTTP for metrics and health.
 
+mod connection;
 mod http;
 mod listener;
+mod slots;
 
 use std::net::SocketAddr;
 use std::time::Duration;
