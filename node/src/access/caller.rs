@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use tidegate_proto::v1::{Actor, CallerKind, Grant, Role as GrantedRole};
 use tidegate_raft_store::State;
-use tidegate_transport::Role;
-use tonic::Status;
+use tidegate_transport::{Certificate, Role};
+use tonic::{Code, Status};
 
 use crate::access::issuer::{self, Subject};
 use crate::access::rules::Rule;
@@ -67,9 +67,28 @@ impl Caller {
         }
     }
 
+    /// Its certificate, unless a token decides.
+    pub(super) fn certificate(&self) -> Option<&Certificate> {
+        let Proof::Certificate(presented) = &self.proof else { return None };
+        Some(&presented.certificate)
+    }
+
+    /// Whether the credential is one that the cluster accepts now, whatever it allows.
+    pub(super) fn is_authentic(&self) -> bool {
+        let granted = self.access.control().read(|state| self.granted(state));
+        !granted.is_err_and(|why| why.code() == Code::Unauthenticated)
+    }
+
     /// Fails unless the caller may make a call with this rule now.
     pub(super) fn check(&self, rule: Rule) -> Result<(), Status> {
-        self.access.control().read(|state| self.check_in(state, rule))
+        let control = self.access.control();
+        match rule {
+            Rule::Anyone => Ok(()),
+            Rule::Node | Rule::Consensus | Rule::NewNode if !control.is_encrypted() => Ok(()),
+            Rule::Node | Rule::Consensus | Rule::NewNode => self.check_node(rule),
+            Rule::Feed => control.read(|state| self.rights(state).map(drop)),
+            Rule::Role(needed) => control.read(|state| self.check_role(state, needed)),
+        }
     }
 
     /// Fails unless the caller may read the feed of `export` now.
@@ -138,18 +157,7 @@ impl Caller {
         }
     }
 
-    fn check_in(&self, state: &State, rule: Rule) -> Result<(), Status> {
-        let is_for_nodes = matches!(rule, Rule::Node | Rule::Consensus);
-        let is_encrypted = self.access.control().identity().encrypted || state.is_encrypted();
-        if is_for_nodes && !is_encrypted {
-            return Ok(());
-        }
-        let needed = match rule {
-            Rule::Anyone | Rule::NewNode => return Ok(()),
-            Rule::Node | Rule::Consensus => return self.check_node(state, rule),
-            Rule::Feed => return self.rights(state).map(|_| ()),
-            Rule::Role(needed) => needed,
-        };
+    fn check_role(&self, state: &State, needed: Role) -> Result<(), Status> {
         match self.rights(state)? {
             Rights::Everything | Rights::Node => Ok(()),
             Rights::Granted(Some(role), _) if role >= needed => Ok(()),
@@ -161,22 +169,38 @@ impl Caller {
         }
     }
 
-    fn check_node(&self, state: &State, rule: Rule) -> Result<(), Status> {
-        let Proof::Certificate(presented) = &self.proof else {
+    fn check_node(&self, rule: Rule) -> Result<(), Status> {
+        let Some(certificate) = self.certificate().filter(|it| it.serves) else {
             return Err(Status::permission_denied("only nodes of this cluster may call this"));
         };
-        let may_be_new = rule == Rule::Consensus && !self.access.control().lease().held();
-        if is_node(state, presented) || (may_be_new && presented.certificate.serves) {
+        let control = self.access.control();
+        if rule == Rule::NewNode
+            || control.read(|state| is_node(state, certificate))
+            || (rule == Rule::Consensus && control.is_joining_or_leaving(certificate))
+        {
             return Ok(());
         }
         // A node that has just joined may be unknown here for a moment, so it tries again.
         Err(Status::unavailable(format!(
             "the certificate {:?} names no node of this cluster",
-            presented.certificate.name
+            certificate.name
         )))
     }
 
     fn rights(&self, state: &State) -> Result<Rights, Status> {
+        let control = self.access.control();
+        if control.tls().is_some() && !control.is_current(state) {
+            // The state may be from before access was required, or before this caller got it.
+            let unknown = || {
+                Status::unavailable(
+                    "this node has just started and does not know yet who may call; try again",
+                )
+            };
+            let granted = self.granted(state).ok();
+            return granted
+                .filter(|it| *it != Rights::Granted(None, Vec::new()))
+                .ok_or_else(unknown);
+        }
         if state.is_access_required() { self.granted(state) } else { Ok(Rights::Everything) }
     }
 
@@ -186,7 +210,9 @@ impl Caller {
                 "this cluster needs to know who calls; use a client certificate (--tls FOLDER) or \
                  a token (TIDEGATE_TOKEN)",
             )),
-            Proof::Certificate(presented) if is_node(state, presented) => Ok(Rights::Node),
+            Proof::Certificate(presented) if is_node(state, &presented.certificate) => {
+                Ok(Rights::Node)
+            }
             Proof::Certificate(presented) => {
                 let name = &presented.certificate.name;
                 let grant = state.grant_of(CallerKind::Certificate, name);
@@ -256,8 +282,8 @@ impl Caller {
     }
 }
 
-fn is_node(state: &State, presented: &Presented) -> bool {
-    state.nodes().any(|node| presented.certificate.is_node(&node.name))
+fn is_node(state: &State, certificate: &Certificate) -> bool {
+    state.nodes().any(|node| certificate.is_node(&node.name))
 }
 
 /// What a caller may do, whose credential names a `role` or none.

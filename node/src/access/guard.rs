@@ -1,5 +1,6 @@
 //! Checks each request before its service sees it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -25,12 +26,17 @@ pub(crate) async fn guard(
 ) -> Response {
     let (uri, peer) = (request.uri().clone(), peer(&request).cloned());
     let authorization = request.headers().get(header::AUTHORIZATION).cloned();
+    // A service that somebody forgot to list must not be open.
+    let rule = rule(uri.path()).unwrap_or(Rule::Role(Role::Admin));
     let admitted = match peer {
-        Ok(peer) => access.admit(peer, uri.path(), authorization).await,
+        Ok(peer) => access.admit(peer, uri.path(), rule, authorization).await,
         Err(refusal) => Err(refusal),
     };
     match admitted {
         Ok(caller) => {
+            if let Some(certificate) = caller.certificate().filter(|_| rule == Rule::NewNode) {
+                request.extensions_mut().insert(certificate.clone());
+            }
             request.extensions_mut().insert(caller);
             let answer = next.run(request).await;
             if is_too_large(&answer) {
@@ -63,41 +69,35 @@ impl Access {
         &self,
         peer: Peer,
         path: &str,
+        rule: Rule,
         authorization: Option<HeaderValue>,
     ) -> Result<Caller, Status> {
-        // A service that somebody forgot to list must not be open.
-        let rule = rule(path).unwrap_or(Rule::Role(Role::Admin));
         // Where nobody needs a credential, a wrong one does no harm.
-        let caller = match authorization.filter(|_| rule != Rule::Anyone) {
-            Some(authorization) => self.log_in(&peer, &authorization, rule).await?,
+        let authorization = authorization.filter(|_| rule != Rule::Anyone);
+        let token = authorization.as_ref().map(|header| token(&peer, header)).transpose()?;
+        let caller = match token.flatten() {
+            Some(token) => self.log_in(peer.address, token).await?,
             None => {
                 if peer.certificate.is_none() && matches!(rule, Rule::Role(_) | Rule::Feed) {
                     self.anonymous().note(peer.address, path, clock::now_ms());
                 }
                 let proof = peer.certificate.map_or(Proof::None, Proof::Certificate);
-                let caller = Caller { access: self.clone(), address: peer.address, proof };
-                caller.check(rule)?;
-                caller
+                Caller { access: self.clone(), address: peer.address, proof }
             }
         };
-        if is_limited(path, rule) && !self.take_call(caller.identity()) {
-            return Err(Status::resource_exhausted(format!(
-                "one caller may make {} calls per second; call less often, or raise \
-                 calls-per-second in the [limits] of the node",
-                self.0.calls_per_second
-            )));
+        caller.check(rule).inspect_err(|refusal| {
+            if refusal.code() == Code::PermissionDenied {
+                self.record_denial(&caller, path);
+            }
+        })?;
+        if is_limited(path, rule) {
+            self.take_call(caller.identity(), peer.is_encrypted)?;
         }
         Ok(caller)
     }
 
-    /// The caller with this token, if it may make a call with this rule.
-    async fn log_in(
-        &self,
-        peer: &Peer,
-        authorization: &HeaderValue,
-        rule: Rule,
-    ) -> Result<Caller, Status> {
-        let (address, token) = (peer.address, token(peer, authorization)?);
+    /// The caller with this token. A wrong one counts against its address, whatever it calls.
+    async fn log_in(&self, address: IpAddr, token: &str) -> Result<Caller, Status> {
         let hash = hash(token.as_bytes());
         if !self.logins().may_try(address, &hash) {
             return Err(Status::resource_exhausted(format!(
@@ -110,13 +110,13 @@ impl Access {
             }
             _ => Ok(Proof::Token(hash.clone())),
         };
-        let checked = proof.and_then(|proof| {
-            let caller = Caller { access: self.clone(), address, proof };
-            caller.check(rule).map(|()| caller)
-        });
-        let is_wrong = matches!(&checked, Err(why) if why.code() == Code::Unauthenticated);
-        self.logins().note(address, hash, !is_wrong);
-        checked
+        let caller = proof.map(|proof| Caller { access: self.clone(), address, proof });
+        let is_right = caller.as_ref().is_ok_and(Caller::is_authentic);
+        // Until access is required, a wrong token is as good as none.
+        if is_right || self.control().read(tidegate_raft_store::State::is_access_required) {
+            self.logins().note(address, hash, is_right);
+        }
+        caller
     }
 }
 
@@ -127,22 +127,26 @@ fn peer(request: &Request) -> Result<&Peer, Status> {
     peer.ok_or_else(|| Status::internal("the caller's connection is unknown"))
 }
 
-/// The token in the header `authorization`.
-fn token<'a>(peer: &Peer, authorization: &'a HeaderValue) -> Result<&'a str, Status> {
+/// The token in the header `authorization`. Over plain text, one that is not ours is `None`: proxies
+/// and scrapers send theirs to everybody.
+fn token<'a>(peer: &Peer, authorization: &'a HeaderValue) -> Result<Option<&'a str>, Status> {
+    let text = authorization.to_str().ok();
     if !peer.is_encrypted {
+        if !text.is_some_and(|text| text.contains(PREFIX)) {
+            return Ok(None);
+        }
         return Err(Status::unauthenticated(
             "a token must not be sent without encryption: others may have read it. Revoke it, \
              and use https://",
         ));
     }
-    let text = authorization.to_str().ok();
     let token = text
         .and_then(|text| text.split_once(' '))
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let (_, token) = token.ok_or_else(|| {
         Status::unauthenticated("the header `authorization` must be: Bearer TOKEN")
     })?;
-    Ok(token.trim())
+    Ok(Some(token.trim()))
 }
 
 /// Whether a message was refused because of its size, before or after decompression.
@@ -180,6 +184,8 @@ fn refuse(headers: &HeaderMap, refusal: Status) -> Response {
         StatusCode::FORBIDDEN
     } else if refusal.code() == Code::ResourceExhausted {
         StatusCode::TOO_MANY_REQUESTS
+    } else if refusal.code() == Code::Unavailable {
+        StatusCode::SERVICE_UNAVAILABLE
     } else {
         StatusCode::INTERNAL_SERVER_ERROR
     };

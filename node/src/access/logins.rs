@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::access::throttle::Throttle;
 
-/// Beyond these, the oldest are forgotten, all at once.
+/// Beyond this many, all are forgotten.
 const KNOWN_MAX: usize = 10_000;
 
 /// Wrong tokens per address and minute, and the tokens that were right.

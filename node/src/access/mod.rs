@@ -3,6 +3,7 @@
 mod anonymous;
 mod caller;
 mod certificate;
+mod denials;
 mod guard;
 mod issuer;
 mod logins;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use tidegate_connectors::error::Result;
 use tokio::time::Instant;
+use tonic::Status;
 
 use self::caller::Identity;
 use self::issuer::Issuer;
@@ -30,6 +32,9 @@ use self::logins::Logins;
 use self::throttle::Throttle;
 use crate::cluster::Control;
 use crate::config::{IssuerConfig, Limits};
+
+/// Over encrypted connections, unless [`Limits::calls_per_second`] is set.
+const CALLS_PER_SECOND: u32 = 1000;
 
 /// Decides about every call to this node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -43,7 +48,9 @@ struct Shared {
     anonymous: Mutex<Anonymous>,
     logins: Mutex<Logins>,
     calls: Mutex<Throttle<Identity>>,
-    calls_per_second: u32,
+    /// As in [`Limits`].
+    calls_per_second: Option<u32>,
+    denials: Mutex<Throttle<Identity>>,
 }
 
 impl Access {
@@ -65,7 +72,9 @@ impl Access {
 
     fn with(control: Control, issuer: Option<Issuer>, limits: &Limits) -> Self {
         let calls_per_second = limits.calls_per_second;
-        let calls = Throttle::new(calls_per_second, Duration::from_secs(1), Instant::now());
+        let denials = Throttle::new(denials::PER_HOUR, Duration::from_hours(1), Instant::now());
+        let most = calls_per_second.unwrap_or(CALLS_PER_SECOND);
+        let calls = Throttle::new(most, Duration::from_secs(1), Instant::now());
         Self(Arc::new(Shared {
             control,
             issuer,
@@ -73,6 +82,7 @@ impl Access {
             logins: Mutex::new(Logins::new(limits.failed_logins_per_minute)),
             calls: Mutex::new(calls),
             calls_per_second,
+            denials: Mutex::new(denials),
         }))
     }
 
@@ -96,9 +106,17 @@ impl Access {
         self.0.logins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a call. False if it is one too many.
-    fn take_call(&self, caller: Identity) -> bool {
+    /// Notes a call. Fails if it is one too many.
+    fn take_call(&self, caller: Identity, is_encrypted: bool) -> std::result::Result<(), Status> {
+        let most = self.0.calls_per_second.or(is_encrypted.then_some(CALLS_PER_SECOND));
+        let Some(most) = most else { return Ok(()) };
         let mut calls = self.0.calls.lock().unwrap_or_else(PoisonError::into_inner);
-        calls.take(caller, Instant::now())
+        if calls.take(caller, Instant::now()) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "one caller may make {most} calls per second; call less often, or raise \
+             calls-per-second in the [limits] of the node"
+        )))
     }
 }

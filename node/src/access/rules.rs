@@ -9,11 +9,10 @@ pub(crate) enum Rule {
     Anyone,
     /// To be a node of this cluster.
     Node,
-    /// As [`Rule::Node`], for what lets a node catch up. The state of a node without a lease may be
-    /// too old to know the leader's name; it then accepts every server's certificate that a trusted
-    /// authority has signed.
+    /// As [`Rule::Node`], for what lets a node catch up: its state may be too old to name its leader,
+    /// so it is enough that another member knows the caller.
     Consensus,
-    /// To be a node that joins. Its invitation decides.
+    /// To have a server's certificate. The service checks its name, and the invitation.
     NewNode,
     /// To have the feed of the export that the call names, which the service checks.
     Feed,
@@ -108,8 +107,10 @@ pub(crate) fn rule(path: &str) -> Option<Rule> {
 /// document store, whose clients write as fast as it can.
 pub(crate) fn is_limited(path: &str, rule: Rule) -> bool {
     match rule {
-        Rule::Anyone | Rule::Node | Rule::Consensus | Rule::NewNode => false,
-        Rule::Feed | Rule::Role(_) => !path.starts_with("/tidegate.v1.Documents/"),
+        Rule::Node | Rule::Consensus => false,
+        Rule::Anyone | Rule::NewNode | Rule::Feed | Rule::Role(_) => {
+            !path.starts_with("/tidegate.v1.Documents/")
+        }
     }
 }
 

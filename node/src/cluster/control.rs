@@ -27,6 +27,7 @@ use crate::cluster::liveness::Liveness;
 use crate::cluster::machine_crash::Boot;
 use crate::cluster::peers::Peers;
 use crate::cluster::quorum::Followed;
+use crate::cluster::roster::Roster;
 use crate::config::ClusterConfig;
 
 /// The version of the commands that this build proposes.
@@ -53,6 +54,7 @@ pub(super) struct Shared {
     pub(super) boot: Boot,
     pub(super) liveness: Mutex<Liveness>,
     pub(super) contacts: Mutex<Contacts>,
+    pub(super) roster: Mutex<Roster>,
     pub(super) followed: Mutex<Followed>,
     /// Changes when another node's process turns out to be gone.
     pub(super) suspicions: watch::Sender<u64>,
@@ -122,7 +124,12 @@ impl Control {
     /// as old as the node's last run.
     #[must_use]
     pub fn knows_itself(&self) -> bool {
-        self.read(|state| state.node(self.node().0).is_some_and(|node| node.run == self.0.run))
+        self.read(|state| self.is_current(state))
+    }
+
+    /// As [`Control::knows_itself`], within [`Control::read`].
+    pub(crate) fn is_current(&self, state: &State) -> bool {
+        state.node(self.node().0).is_some_and(|node| node.run == self.0.run)
     }
 
     /// Waits until [`Control::knows_itself`].

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_proto::NodeId;
+use tidegate_proto::v1::JoinResponse;
 
 const FILE: &str = "identity.json";
 
@@ -22,13 +23,27 @@ pub struct Identity {
     /// even before it knows the replicated state.
     #[serde(default)]
     pub encrypted: bool,
+    /// The addresses of the other nodes when this one joined.
+    #[serde(default)]
+    first_peers: Vec<String>,
 }
 
 impl Identity {
     /// The identity of `node` in `cluster_id`.
     #[must_use]
     pub fn new(cluster_id: String, node: NodeId) -> Self {
-        Self { cluster_id, node: node.0, encrypted: false }
+        Self { cluster_id, node: node.0, encrypted: false, first_peers: Vec::new() }
+    }
+
+    /// The identity of a node that was admitted with this answer.
+    pub(super) fn admitted(answer: JoinResponse) -> Self {
+        let JoinResponse { cluster_id, node, encrypted, peers } = answer;
+        Self { cluster_id, node, encrypted, first_peers: peers }
+    }
+
+    /// Whom the node can ask until it has received the replicated state.
+    pub(super) fn first_peers(&self) -> &[String] {
+        &self.first_peers
     }
 
     /// Sets [`Identity::encrypted`].

@@ -26,6 +26,7 @@ use crate::cluster::network::Network;
 use crate::cluster::peers::{Peers, explain};
 use crate::cluster::probe;
 use crate::cluster::quorum;
+use crate::cluster::roster;
 use crate::config::{ClusterConfig, NodeConfig};
 use crate::secret::hash;
 use crate::task::Tasks;
@@ -63,11 +64,7 @@ async fn join(config: &NodeConfig, peers: &Peers) -> Result<Identity> {
     let mut last = None;
     for address in config.join.iter().cycle().take(JOIN_TRIES as usize) {
         match peers.raft(address)?.join(request.clone()).await {
-            Ok(answer) => {
-                let answer = answer.into_inner();
-                let identity = Identity::new(answer.cluster_id, NodeId(answer.node));
-                return Ok(identity.encrypted(answer.encrypted));
-            }
+            Ok(answer) => return Ok(Identity::admitted(answer.into_inner())),
             Err(status) => {
                 let error = explain(address, "ask for admission", &status);
                 if error.kind() == ErrorKind::Config {
@@ -116,6 +113,10 @@ impl Control {
             .map_err(|error| {
                 Error::new(ErrorKind::Corrupt, "open the checkpoint log").because(error)
             })?;
+        if tls.is_none() && (identity.encrypted || state.read(State::is_encrypted)) {
+            let why = "the cluster of this node is encrypted; start it with --tls FOLDER";
+            return Err(Error::new(ErrorKind::Config, why));
+        }
         drop(known.set(state.clone()));
         let network = Network { identity: Arc::clone(&identity), peers: Arc::clone(&peers) };
         let settings = Arc::new(raft_settings(&config.cluster)?);
@@ -138,6 +139,7 @@ impl Control {
             boot,
             liveness: std::sync::Mutex::default(),
             contacts: std::sync::Mutex::default(),
+            roster: std::sync::Mutex::default(),
             followed: std::sync::Mutex::default(),
             suspicions: tokio::sync::watch::Sender::default(),
             lease,
@@ -154,6 +156,7 @@ impl Control {
         tasks.spawn("members", members::run(control.clone()));
         if tls.is_some() {
             tasks.spawn("encryption", encryption::run(control.clone()));
+            tasks.spawn("roster", roster::run(control.clone()));
         }
         Ok(control)
     }

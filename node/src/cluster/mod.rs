@@ -23,6 +23,7 @@ mod peers;
 pub mod placement;
 mod probe;
 mod quorum;
+mod roster;
 mod service;
 #[cfg(test)]
 pub(crate) mod test_state;

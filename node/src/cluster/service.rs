@@ -15,6 +15,7 @@ use tidegate_proto::v1::{
     ProposeRequest, ProposeResponse, RaftMessage,
 };
 use tidegate_raft_store::TypeConfig;
+use tidegate_transport::Certificate;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -129,10 +130,17 @@ impl Raft for RaftService {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let node = self.0.admit(request.into_inner()).await.map_err(|e| status(&e))?;
+        let (encrypted, name) = (self.0.is_encrypted(), &request.get_ref().name);
+        let certificate = request.extensions().get::<Certificate>();
+        if encrypted && !certificate.is_some_and(|it| it.is_node(name)) {
+            return Err(Status::permission_denied("a node joins with a certificate that names it"));
+        }
+        let node = self.0.admit(request.into_inner()).await.map_err(|e| status(&e))?.0;
         let cluster_id = self.0.identity().cluster_id.clone();
-        let encrypted = self.0.is_encrypted();
-        Ok(Response::new(JoinResponse { cluster_id, node: node.0, encrypted }))
+        let peers = self.0.read(|state| {
+            state.nodes().filter(|it| it.id != node).map(|it| it.address.clone()).collect()
+        });
+        Ok(Response::new(JoinResponse { cluster_id, node, encrypted, peers }))
     }
 
     async fn propose(

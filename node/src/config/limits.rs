@@ -21,16 +21,18 @@ pub struct Limits {
     /// Largest gRPC message accepted, decompressed. Default 64 MiB: fits a batch
     /// with one change of the largest document, before and after.
     pub message_bytes: usize,
-    /// Connections to one listener at the same time. Default 8192.
+    /// Connections to one listener at the same time; never more than a third of the files that the
+    /// process may open. Default 8192.
     pub connections: usize,
     /// Those of them that may come from one address, so that nobody takes them all. Default 4096.
     pub connections_per_address: usize,
-    /// Seconds that a caller may take to send its first byte and to complete its TLS handshake.
-    /// Default 10; 1 to 300.
+    /// Seconds that a caller may take to complete its TLS handshake, and then to begin with its
+    /// first call. Default 10; 1 to 300.
     pub handshake_s: u64,
     /// Calls per second of one caller, by certificate, token or address. Calls between nodes, and to
-    /// a document store, are not counted. Default 1000.
-    pub calls_per_second: u32,
+    /// a document store, are not counted. By default 1000 over encrypted connections, and no limit
+    /// over plain text, whose callers cannot be told apart behind one address.
+    pub calls_per_second: Option<u32>,
     /// Wrong tokens and JWTs per minute from one address. After that, only those that it has used
     /// successfully are accepted from it. Default 60.
     pub failed_logins_per_minute: u32,
@@ -54,7 +56,7 @@ impl Default for Limits {
             connections: 8192,
             connections_per_address: 4096,
             handshake_s: 10,
-            calls_per_second: 1000,
+            calls_per_second: None,
             failed_logins_per_minute: 60,
             streams_per_connection: 16384,
             feeds: 1024,
@@ -78,7 +80,7 @@ impl Limits {
             let why = "[limits] handshake-s must be from 1 to 300";
             return Err(Error::new(ErrorKind::Config, why));
         }
-        if self.calls_per_second.min(self.failed_logins_per_minute) == 0 {
+        if self.calls_per_second == Some(0) || self.failed_logins_per_minute == 0 {
             let why = "[limits] calls-per-second and failed-logins-per-minute must be at least 1";
             return Err(Error::new(ErrorKind::Config, why));
         }

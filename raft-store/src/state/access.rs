@@ -1,7 +1,7 @@
 //! The table of grants: what callers may do, and how they prove who they are.
 
 use tidegate_proto::v1::{
-    CallerKind, Grant, GrantPut, GrantRevoke, NodeEncrypts, NodeJoin, Outcome, Role,
+    Actor, CallerKind, Grant, GrantPut, GrantRevoke, NodeEncrypts, NodeJoin, Outcome, Role,
 };
 
 use super::outcome::{Verdict, conflict, created, done, exists, invalid, not_found};
@@ -39,6 +39,18 @@ impl State {
     #[must_use]
     pub fn grant_with_secret(&self, kind: CallerKind, hash: &[u8]) -> Option<&Grant> {
         self.grants.values().find(|grant| grant.kind() == kind && grant.secret_hash == hash)
+    }
+
+    /// Whether `actor` has no access at all. The node that was called has checked its rights, but
+    /// possibly by a state from before they were revoked.
+    pub(super) fn is_shut_out(&self, actor: &Actor) -> bool {
+        let grant = self.grant_of(actor.kind(), &actor.name);
+        let has_access = match grant {
+            Some(grant) => !grant.revoked,
+            // It may name a role, or a node.
+            None => actor.kind() == CallerKind::Certificate,
+        };
+        self.is_access_required() && !has_access
     }
 
     pub(super) fn put_grant(&mut self, at: At, command: GrantPut) -> Verdict {
@@ -95,6 +107,12 @@ impl State {
 
     pub(super) fn revoke_grant(&mut self, at: At, command: GrantRevoke) -> Verdict {
         let kind = command.kind();
+        if kind == CallerKind::Certificate && self.nodes().any(|node| node.name == command.name) {
+            let name = command.name;
+            return Err(conflict(format!(
+                "{name} is a node; to shut it out: tidegate node remove {name}"
+            )));
+        }
         let known = self.grant_of(kind, &command.name).map(|known| known.id);
         match (kind, known) {
             (CallerKind::Certificate | CallerKind::Jwt, known) if !command.name.is_empty() => {

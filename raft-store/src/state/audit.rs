@@ -1,16 +1,18 @@
 //! The audit trail: what was done to the cluster, and by whom, as a chain of hashes.
 
 use tidegate_proto::audit::hash;
-use tidegate_proto::v1::{Actor, AuditEntry, AuditTrim, Audited, Outcome, RefusedKind};
+use tidegate_proto::v1::{Actor, AuditEntry, AuditTrim, Audited, Command, Outcome, RefusedKind};
 
 use super::level::AUDIT;
-use super::outcome::{Kind, Verdict, done, invalid};
+use super::outcome::{Kind, Verdict, conflict, done, invalid};
 use super::{At, State};
 use crate::keys::Row;
 use crate::types::COMMAND_VERSION;
 
 /// Characters of a text in an entry. Never changes: every version must make the same entries.
 const TEXT_MAX: usize = 500;
+/// The outcome for a caller without the right. Never changes, either.
+const NOT_ALLOWED: &str = "refused: not allowed";
 
 impl State {
     /// The entries with higher numbers than `after`, oldest first. Earlier ones are archived.
@@ -26,24 +28,27 @@ impl State {
 
     /// Applies the command and records it, also if it was refused.
     pub(super) fn apply_audited(&mut self, at: At, audited: Audited) -> Outcome {
-        let command = audited.command.map(|command| *command).unwrap_or_default();
-        let outcome = match command.kind {
-            Some(kind) if command.version == COMMAND_VERSION => {
-                self.apply_one(At { ms: command.proposed_ms, ..at }, kind)
+        let actor = audited.actor.unwrap_or_default();
+        let command = audited.command.filter(|_| !self.is_shut_out(&actor));
+        let is_allowed = command.is_some();
+        let outcome = match command.map(|command| *command) {
+            Some(Command { version: COMMAND_VERSION, proposed_ms, kind: Some(kind) }) => {
+                self.apply_one(At { ms: proposed_ms, ..at }, kind)
             }
-            _ => invalid("there is no command in it that this version knows"),
+            Some(_) => invalid("there is no command in it that this version knows"),
+            None => conflict("the caller has no access; it may have been revoked a moment ago"),
         };
         // Until the upgrade is finished, the previous version must be able to read the state. A
         // command that finishes it is the first to be recorded.
         if self.finished() >= AUDIT {
-            let actor = audited.actor.unwrap_or_default();
-            self.record(at, &actor, &audited.act, &outcome);
+            let words = if is_allowed { in_words(&outcome) } else { NOT_ALLOWED };
+            self.record(at, &actor, &audited.act, words);
             self.raise_level(AUDIT);
         }
         outcome
     }
 
-    fn record(&mut self, at: At, actor: &Actor, act: &str, outcome: &Outcome) {
+    fn record(&mut self, at: At, actor: &Actor, act: &str, outcome: &str) {
         let (number, previous) = match self.audit.last_key_value() {
             Some((number, last)) => (number + 1, last.hash.clone()),
             None => (1, Vec::new().into()),
@@ -54,7 +59,7 @@ impl State {
             at_ms: at.ms,
             actor: Some(Actor { kind: actor.kind, name, address }),
             act: short(act),
-            outcome: in_words(outcome).to_owned(),
+            outcome: outcome.to_owned(),
             previous,
             hash: Vec::new().into(),
         };

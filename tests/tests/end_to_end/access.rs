@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidegate_proto::v1::Role;
 use tidegate_tests::cluster::{Cluster, binary, cluster_lock};
 
-use crate::stage::run_ok;
+use crate::stage::{assert_refused, run_ok};
 use crate::tokens::{expired_token, token};
 
 const FEED: &str =
@@ -101,6 +101,7 @@ async fn callers_may_do_what_they_were_given() {
     };
     assert_eq!(by("access grant stranger --role operator").as_deref(), Some("tests"), "{trail}");
     assert_eq!(by("export pause other").as_deref(), Some("stranger"), "{trail}");
+    assert_eq!(by("call Admin/SetExportState").as_deref(), Some("viewer"), "{trail}");
 }
 
 /// Three nodes of plain text get certificates one by one, while an export runs. Then plain text is
@@ -110,6 +111,9 @@ async fn a_cluster_becomes_encrypted_by_a_rolling_restart() {
     let _lock = cluster_lock().await;
     let mut cluster = Cluster::start(3).await;
     cluster.apply(&FEED.replace("NAME", "orders"));
+    let create = ["token", "create", "early", "--role", "admin"];
+    assert_refused(&cluster.cli(&create), 3, &["not encrypted"]);
+    assert_refused(&cluster.cli(&["access", "require", "--yes"]), 3, &["restart all nodes"]);
     cluster.certify();
     for number in 0..3 {
         let before = cluster.captured("orders");

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod access;
+mod credential;
 mod damage;
 mod documented;
 mod dynamodb;
@@ -14,6 +15,7 @@ mod files;
 mod followed;
 mod gaps;
 mod leaders;
+mod limits;
 mod majority;
 mod members;
 mod novelty;
@@ -33,6 +35,7 @@ mod scripts;
 mod secrets;
 mod sinks;
 mod stage;
+mod strangers;
 mod subscribers;
 mod tokens;
 mod troubles;

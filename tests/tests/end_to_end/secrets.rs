@@ -8,9 +8,14 @@ use std::process::Command;
 
 use serde_json::json;
 use tidegate_tests::cluster::{Cluster, binaries, cluster_lock};
+use tidegate_tests::dynamodb_local::DynamoDbLocal;
 use tidegate_tests::jwt::JwtIssuer;
+use tidegate_tests::postgres::Postgres;
 use tidegate_tests::redis_server::RedisServer;
 use tidegate_tests::setup::Setup;
+
+use crate::credential::Credential;
+use crate::dynamodb::{TABLE, client, make_table};
 
 const BY_ENVIRONMENT: &str = "canary-in-the-environment";
 const BY_FILE: &str = "canary-in-a-file";
@@ -71,6 +76,51 @@ fn export(name: &str, server: &RedisServer, password: &str) -> String {
     )
 }
 
+/// Every other setting that takes a secret: those that work, and those that are malformed or refused.
+async fn use_other_stores(search: &mut Search, cluster: &Cluster) {
+    let (table, database) = tokio::join!(DynamoDbLocal::start(), Postgres::start(&[]));
+    let (endpoint, port) = (table.endpoint(), database.port());
+    make_table(&client(endpoint)).await;
+    let secret = "${env:WRONG_PASSWORD}";
+    let postgres = |keys: String| format!("kind = 'postgres'\ntls = false\n{keys}");
+    // That server has no buckets.
+    let lake = |keys: &str| {
+        format!(
+            "kind = 'lake'\nendpoint = '{endpoint}'\nallow-http = true\nsecret-key = '{secret}'\n{keys}"
+        )
+    };
+    let sinks = [
+        postgres(format!("url = 'postgres://postgres:{secret}@127.0.0.1:{port}/postgres'")),
+        postgres(format!("url = 'postgres://nobody:{secret}@127.0.0.1:{port}/postgres'")),
+        postgres(format!("url = 'postgres://postgres:{secret}@127.0.0.1:no-port/postgres'")),
+        postgres(format!("url = '{secret}'")),
+        postgres(format!(
+            "host = '127.0.0.1'\nport = {port}\ndatabase = 'none'\nuser = 'postgres'\npassword = '{secret}'"
+        )),
+        lake("path = 's3://lake'\naccess-key = 'local'"),
+        lake("path = 'gs://lake'"),
+        lake("path = 'az://lake@account'"),
+    ];
+    let mut spec = format!(
+        "name = 'stores'\n[source]\nkind = 'dynamodb'\ntable = '{TABLE}'\nregion = 'us-east-1'\n\
+         endpoint = '{endpoint}'\naccess-key = 'local'\nsecret-key = '{secret}'\n"
+    );
+    for (number, sink) in sinks.iter().enumerate() {
+        spec += &format!("[[sink]]\nname = 'sink{number}'\n{sink}\n");
+    }
+    cluster.apply(&spec);
+    let has_failed = |it: &Cluster| !it.cli(&["status", "--check"]).status.success();
+    cluster.until("sinks have failed", has_failed).await;
+    for command in [
+        &["doctor", "stores"][..],
+        &["status"],
+        &["export", "show", "stores"],
+        &["export", "delete", "stores", "--yes"],
+    ] {
+        search.run(cluster, command);
+    }
+}
+
 /// Tokens of every kind are created and used, also in places where they do not belong.
 fn use_tokens(search: &mut Search, cluster: &Cluster) {
     let created = cluster.json(&["token", "create", "ci", "--role", "operator"]);
@@ -91,13 +141,26 @@ fn use_tokens(search: &mut Search, cluster: &Cluster) {
     }
 }
 
+/// Reads the node's pages with its own certificate, whose key is a secret, too.
+fn use_certificate(search: &mut Search, cluster: &mut Cluster) {
+    let folder = cluster.certificates().folder().join("node0");
+    let key = std::fs::read_to_string(folder.join("tls.key")).unwrap();
+    search.plant("private key", key.lines().nth(1).unwrap());
+    let node = Credential::certificate(folder);
+    for path in ["/metrics", "/readyz"] {
+        let (_, page) = node.get(&cluster.setup(0).metrics, path);
+        search.outputs.push((path.to_owned(), page.into_bytes()));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_secret_leaves_its_place() {
     let _lock = cluster_lock().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("password.txt");
     std::fs::write(&file, BY_FILE).unwrap();
-    let mut setup = Setup::on_loopback();
+    let prefix = ["prlimit", "--core=1000000000"].map(str::to_owned).into();
+    let mut setup = Setup { prefix, ..Setup::on_loopback() };
     setup.environment.push(("REDIS_PASSWORD".to_owned(), BY_ENVIRONMENT.into()));
     setup.environment.push(("WRONG_PASSWORD".to_owned(), WRONG.into()));
     setup.environment.push(("RUST_LOG".to_owned(), "debug".into()));
@@ -108,6 +171,7 @@ async fn no_secret_leaves_its_place() {
     {
         search.plant(name, secret);
     }
+    use_other_stores(&mut search, &cluster).await;
     let one = RedisServer::start(&["--requirepass", BY_ENVIRONMENT]).await;
     let two = RedisServer::start(&["--requirepass", BY_FILE]).await;
     cluster.apply(&export("one", &one, "${env:REDIS_PASSWORD}"));
@@ -136,12 +200,13 @@ async fn no_secret_leaves_its_place() {
     ] {
         search.run(&cluster, command);
     }
+    use_certificate(&mut search, &mut cluster);
     is_hidden_from_viewers(&cluster, &one);
     cluster.signal(0, "ABRT");
     let status = cluster.wait_for_exit(0).await;
     assert!(status.signal().is_some() && !status.core_dumped(), "{status:?}");
     search.add_files(cluster.folder());
-    assert!(search.outputs.len() > 30 && search.secrets.len() == 6);
+    assert!(search.outputs.len() > 30 && search.secrets.len() == 7);
     assert_eq!(search.found(), [] as [String; 0]);
     // What is searched for would be found.
     search.outputs.push(("here".to_owned(), format!("x{WRONG}y").into_bytes()));

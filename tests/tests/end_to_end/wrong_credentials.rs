@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
-use std::time::Duration;
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
@@ -14,141 +12,75 @@ use tidegate_tests::certificates::Certificates;
 use tidegate_tests::cluster::{Cluster, binaries, binary, cluster_lock};
 use tidegate_tests::faketime;
 use tidegate_tests::jwt::JwtIssuer;
+use tidegate_tests::machine::stdout_of;
 use tidegate_tests::setup::Setup;
-use tidegate_transport::{Connector, Files, Plain, Tls};
-use tokio::time::timeout;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Endpoint;
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
 
+use crate::credential::{Credential, is_refusal};
 use crate::stage::run_ok;
 use crate::tokens::{expired_token, token};
 
 const ISSUER: &str = "https://login.example/";
-const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a viewer may call. Everything else needs more.
-const VIEWER: [&str; 9] = [
-    "/tidegate.v1.Admin/Status",
-    "/tidegate.v1.Admin/ListExports",
-    "/tidegate.v1.Admin/ListShards",
-    "/tidegate.v1.Admin/ListNodes",
-    "/tidegate.v1.Admin/ListGaps",
-    "/tidegate.v1.Admin/PlanRebalance",
-    "/tidegate.v1.Admin/Doctor",
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-    "/metrics",
-];
+/// What a viewer may call, by the last part of the path.
+const VIEWER: &str = "Status ListExports ListShards ListNodes ListGaps PlanRebalance Doctor \
+                      ServerReflectionInfo metrics readyz";
+/// What an operator may call, too.
+const OPERATOR: &str = "Plan Apply SetExportState SetExportRate DeleteExport MoveShard SplitShard \
+                        SetPosition StartSnapshot PauseSnapshot CancelSnapshot RepairGap CordonNode";
+/// What an admin may call, too. The rest is for nodes.
+const ADMIN: &str = "PromoteNode RemoveNode InviteNode FinishUpgrade ListAccess GrantAccess \
+                     RevokeAccess RequireAccess CreateToken ListAudit Subscribe";
 /// Only shows that the node is alive.
-const ANYONE: [&str; 3] =
-    ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch", "/livez"];
+const ANYONE: &str = "Check Watch livez";
 const FEED: &str = "/tidegate.v1.Feed/Subscribe";
-/// Needs no credential but an invitation.
-const JOIN: &str = "/tidegate.v1.Raft/Join";
 /// The store of `tidegated dev`, which a node does not serve.
 const STORE: &str = "/tidegate.v1.Documents/";
 
-/// What a caller shows.
-struct Credential {
+/// A row of the matrix.
+struct Case {
     what: &'static str,
-    tls: PathBuf,
-    token: String,
+    credential: Credential,
     /// What it may call beside [`ANYONE`].
     may: &'static [&'static str],
     /// Whether it gets as far as calling something.
     connects: bool,
 }
 
-impl Credential {
-    fn certificate(what: &'static str, tls: PathBuf) -> Self {
-        Self { what, tls, token: String::new(), may: &[], connects: true }
+impl Case {
+    fn new(what: &'static str, credential: Credential) -> Self {
+        Self { what, credential, may: &[], connects: true }
     }
 
-    fn token(what: &'static str, certificates: &Certificates, token: String) -> Self {
-        Self { token, ..Self::certificate(what, certificates.folder().join("ca.crt")) }
+    fn may(&self, path: &str) -> bool {
+        let mut names = self.may.iter().chain([&ANYONE]).flat_map(|names| names.split(' '));
+        names.any(|name| path.rsplit('/').next() == Some(name))
     }
 
-    /// The error of a call with an empty message, if there is one; of a feed, that of `orders`.
-    async fn call(&self, address: &str, path: &str) -> Result<(), Status> {
-        let tls = Arc::new(Tls::open(Files::at(&self.tls).unwrap()).unwrap());
-        let endpoint = Endpoint::from_shared(format!("https://{address}")).unwrap();
-        let connector = Connector::new(Some(tls), Plain::ByScheme);
-        let channel = endpoint.connect_with_connector_lazy(connector);
-        let start = SubscribeStart { export: "orders".to_owned(), ..SubscribeStart::default() };
-        let kind = (path == FEED).then_some(Kind::Start(start));
-        let mut request = Request::new(SubscribeRequest { kind });
-        if !self.token.is_empty() {
-            let token = format!("Bearer {}", self.token).parse().unwrap();
-            request.metadata_mut().insert("authorization", token);
-        }
-        let mut client = Grpc::new(channel);
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let path = PathAndQuery::try_from(path).unwrap();
-        let codec = ProstCodec::<SubscribeRequest, ()>::default();
-        let answer = timeout(PATIENCE, client.server_streaming(request, path, codec));
-        answer.await.expect("it answers or refuses").map(drop)
-    }
-
-    /// The status of `GET`, or 0 without an answer.
-    fn get(&self, address: &str, path: &str) -> u32 {
-        let mut curl = Command::new("curl");
-        curl.args(["--silent", "--output", "/dev/null", "--write-out", "%{http_code}"]);
-        if self.tls.is_dir() {
-            let file = |name| self.tls.join(name);
-            curl.arg("--cacert").arg(file("ca.crt")).arg("--cert").arg(file("tls.crt"));
-            curl.arg("--key").arg(file("tls.key"));
-        } else {
-            curl.arg("--cacert").arg(&self.tls);
-        }
-        if !self.token.is_empty() {
-            curl.args(["--header", &format!("Authorization: Bearer {}", self.token)]);
-        }
-        let output = curl.arg(format!("https://{address}{path}")).output().unwrap();
-        String::from_utf8(output.stdout).unwrap().parse().unwrap()
-    }
-
-    async fn check(&self, address: &str, metrics: &str) -> usize {
-        let mut calls = 0;
+    /// Calls everything with an empty message, and the feed of `orders`.
+    async fn check(&self, address: &str, metrics: &str) {
+        let Self { what, credential, .. } = self;
         for path in methods() {
-            calls += 1;
             if !self.connects {
                 // Our own client would not even show such a certificate.
-                assert_eq!(self.get(address, &path), 0, "{} at {path}", self.what);
+                assert_eq!(credential.get(address, &path).0, 0, "{what} at {path}");
                 continue;
             }
-            let outcome = self.call(address, &path).await;
-            let refused = outcome.as_ref().err().is_some_and(is_refusal);
-            let may = ANYONE.contains(&path.as_str()) || self.may.contains(&path.as_str());
-            let right = refused != may;
-            assert!(right || path == JOIN, "{} at {path}: {outcome:?}", self.what);
-            assert!(outcome.is_err() || path != JOIN, "{} has joined", self.what);
+            let start = SubscribeStart { export: "orders".to_owned(), ..SubscribeStart::default() };
+            let kind = (path == FEED).then_some(Kind::Start(start));
+            let outcome = credential.call(address, &path, SubscribeRequest { kind }).await;
+            let refused = outcome.as_ref().is_err_and(is_refusal);
+            assert_ne!(refused, self.may(&path), "{what} at {path}: {outcome:?}");
         }
         for path in ["/livez", "/readyz", "/metrics"] {
-            let status = self.get(metrics, path);
+            let (status, _) = credential.get(metrics, path);
             let wanted: &[u32] = match () {
                 () if !self.connects => &[0],
-                () if ANYONE.contains(&path) || self.may.contains(&"/metrics") => &[200],
+                () if self.may(path) => &[200],
                 () => &[401, 403],
             };
-            assert!(wanted.contains(&status), "{} at {path}: {status}", self.what);
-            calls += 1;
+            assert!(wanted.contains(&status), "{what} at {path}: {status}");
         }
-        calls
     }
-}
-
-/// Whether the caller was refused, not what it asked for.
-fn is_refusal(status: &Status) -> bool {
-    let code = status.code();
-    if [Code::Unauthenticated, Code::PermissionDenied].contains(&code) {
-        return true;
-    }
-    // The handshake failed.
-    let text = format!("{status:?}");
-    let signs = ["names no node", "ertificate", "transport", "connect"];
-    [Code::Unavailable, Code::Unknown].contains(&code) && signs.iter().any(|it| text.contains(it))
 }
 
 /// The paths of all methods that nodes serve.
@@ -183,6 +115,23 @@ fn foreign(certificates: &Certificates) -> PathBuf {
     folder.join("ops")
 }
 
+/// A certificate with a PKCS#1 key, from an intermediate authority of a company that the running node
+/// is told to trust. It is good for servers, too, and claims the role of an admin.
+fn of_company(certificates: &Certificates) -> PathBuf {
+    let script = "set -e; mkdir company; cd company
+        new='req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+        openssl $new -subj /CN=root -keyout root.key -out root.crt
+        openssl $new -subj /CN=issuing -keyout issuing.key -out issuing.crt -CA root.crt -CAkey root.key
+        openssl genrsa -traditional -out tls.key 2048
+        openssl req -x509 -subj /CN=wiki -key tls.key -out tls.crt -CA issuing.crt -CAkey issuing.key \
+            -addext basicConstraints=CA:FALSE -addext subjectAltName=URI:tidegate:role:admin
+        cat issuing.crt >>tls.crt; cp ../ca.crt .; cat root.crt >>../node0/ca.crt";
+    let mut command = Command::new("bash");
+    command.args(["-c", script]).current_dir(certificates.folder());
+    stdout_of(command).unwrap();
+    certificates.folder().join("company")
+}
+
 /// A certificate that ended long ago.
 fn expired(certificates: &Certificates) -> PathBuf {
     let mut command = Command::new(binary("tidegate"));
@@ -193,7 +142,7 @@ fn expired(certificates: &Certificates) -> PathBuf {
     certificates.folder().join("late")
 }
 
-async fn credentials(cluster: &Cluster, issuer: &JwtIssuer) -> Vec<Credential> {
+async fn cases(cluster: &Cluster, issuer: &JwtIssuer) -> Vec<Case> {
     let certificates = cluster.certificates();
     let revoked = token(cluster, &["gone", "--role", "admin"]);
     run_ok(cluster, &["token", "revoke", "gone"]);
@@ -201,8 +150,12 @@ async fn credentials(cluster: &Cluster, issuer: &JwtIssuer) -> Vec<Credential> {
     let banned = certificates.client("banned", &["--role", "admin"]);
     run_ok(cluster, &["access", "revoke", "banned"]);
     run_ok(cluster, &["access", "grant", "--jwt", "sam", "--role", "admin"]);
-    let with = |what, token| Credential::token(what, certificates, token);
-    let shown = Credential::certificate;
+    let with = |what, token| Case::new(what, Credential::token(certificates, token));
+    let shown = |what, folder| Case::new(what, Credential::certificate(folder));
+    let company = of_company(certificates);
+    cluster.until("the company is trusted", |it| it.log(0).contains("replaced certificates")).await;
+    let operator = token(cluster, &["ci", "--role", "operator"]);
+    let subscriber = token(cluster, &["follower", "--export", "orders"]);
     let viewer = certificates.client("viewer", &["--role", "viewer"]);
     vec![
         with("no credential", String::new()),
@@ -216,12 +169,16 @@ async fn credentials(cluster: &Cluster, issuer: &JwtIssuer) -> Vec<Credential> {
         shown("a certificate without a grant", certificates.client("stranger", &[])),
         shown("a revoked certificate", banned),
         shown("a node that was not admitted", certificates.node("z", "127.0.0.1")),
-        Credential { may: &VIEWER, ..shown("a role too low", viewer) },
-        Credential { connects: false, ..shown("an expired certificate", expired(certificates)) },
-        Credential {
-            connects: false,
-            ..shown("another cluster's certificate", foreign(certificates))
+        shown("a company's certificate without a grant", company),
+        Case { may: &["Subscribe"], ..with("a subscriber", subscriber) },
+        Case { may: &[VIEWER], ..shown("a viewer", viewer) },
+        Case { may: &[VIEWER, OPERATOR], ..with("an operator", operator) },
+        Case {
+            may: &[VIEWER, OPERATOR, ADMIN],
+            ..with("an admin", issuer.sign(&claims("sam", 1000)))
         },
+        Case { connects: false, ..shown("an expired certificate", expired(certificates)) },
+        Case { connects: false, ..shown("another cluster's certificate", foreign(certificates)) },
     ]
 }
 
@@ -238,21 +195,10 @@ async fn every_call_refuses_every_wrong_credential() {
     let setup = Setup::on_loopback();
     let (address, metrics) = (setup.address.clone(), setup.metrics.clone());
     let cluster = Cluster::start_secured_with(&binaries(), vec![setup], &settings).await;
-    let credentials = credentials(&cluster, &issuer).await;
-    let kinds = credentials.len();
-    let mut calls = 0;
-    for credential in credentials {
-        calls += credential.check(&address, &metrics).await;
+    for case in cases(&cluster, &issuer).await {
+        case.check(&address, &metrics).await;
     }
-    assert_eq!(calls, kinds * (methods().len() + 3));
-    // The right one of each kind is accepted, so that the others were refused for what is wrong.
-    let certificates = cluster.certificates();
-    for token in [issuer.sign(&claims("sam", 100)), token(&cluster, &["ops", "--role", "admin"])] {
-        let good = Credential::token("an admin", certificates, token);
-        good.call(&address, "/tidegate.v1.Admin/ListAccess").await.unwrap();
-    }
-    let admin = certificates.folder().join("tests");
-    let admin = Credential::certificate("an admin", admin);
-    assert_ne!(admin.get(&address, "/"), 0);
-    admin.call(&address, "/tidegate.v1.Admin/ListAccess").await.unwrap();
+    // With a valid certificate, `get` does reach the gRPC port.
+    let admin = Credential::certificate(cluster.certificates().folder().join("tests"));
+    assert_ne!(admin.get(&address, "/").0, 0);
 }

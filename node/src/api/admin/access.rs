@@ -9,12 +9,12 @@ use tidegate_proto::v1::{
 };
 use tidegate_raft_store::State;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Request, Status};
 
-use crate::access::Access;
+use crate::access::{Access, Caller, Peer};
 use crate::clock;
 use crate::cluster::Control;
-use crate::config::address::split;
+use crate::config::address::join;
 use crate::secret;
 
 /// How long an invitation is valid.
@@ -78,6 +78,34 @@ async fn ask(control: &Control, node: &Node) -> Option<Vec<AnonymousCaller>> {
     Some(answer.into_inner().anonymous)
 }
 
+/// Fails unless requiring access would keep strangers out, and let an admin in.
+pub(super) fn may_require<T>(control: &Control, request: &Request<T>) -> Result<(), Status> {
+    if !control.is_encrypted() {
+        return Err(Status::failed_precondition(
+            "while plain text is accepted, everybody can pass for a node; first restart all nodes \
+             with --tls, and finish the last upgrade",
+        ));
+    }
+    if !request.extensions().get().is_some_and(Caller::is_proven_admin) {
+        return Err(Status::failed_precondition(
+            "call this as an admin, with a certificate or token: otherwise nobody might be able to \
+             change anything afterwards",
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if the answer to `request` would travel as plain text.
+pub(super) fn may_send_secret<T>(request: &Request<T>) -> Result<(), Status> {
+    if request.extensions().get::<Peer>().is_some_and(|peer| peer.is_encrypted) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(
+        "the answer is a secret, and this connection is not encrypted; use https:// with a node \
+         that has a certificate: see `tidegate cert --help`",
+    ))
+}
+
 /// The command that grants something to a caller with a certificate or JWT.
 pub(super) fn grant(request: GrantAccessRequest) -> Result<command::Kind, Status> {
     let kind = match request.kind() {
@@ -129,6 +157,7 @@ pub(super) fn token(request: CreateTokenRequest, token: &str) -> Result<command:
 pub(super) fn invitation(
     state: &State,
     request: &InviteNodeRequest,
+    port: u16,
     secret: &[u8],
 ) -> Result<command::Kind, Status> {
     if request.name.is_empty() || request.host.is_empty() {
@@ -141,21 +170,45 @@ pub(super) fn invitation(
     Ok(put(Grant {
         kind: CallerKind::Invitation.into(),
         name: request.name.clone(),
+        address: join(&request.host, port),
         secret_hash: secret::hash(secret),
         expires_ms: clock::now_ms() + INVITATION_MS,
         ..Grant::default()
     }))
 }
 
-/// A port at `host` that no other node has: several nodes may run on one machine.
-pub(super) fn free_port(state: &State, host: &str) -> u16 {
+/// A port for an invited node that no other has or was promised: several may run on one machine.
+pub(super) fn free_port(state: &State, request: &InviteNodeRequest) -> u16 {
     let taken = |port: u16| {
-        let mut nodes = state.nodes().map(|node| node.address.as_str());
-        nodes.any(|address| split(address).is_some_and(|(other, at)| other == host && at == port))
+        let invited =
+            state.grants().filter(|it| it.name != request.name && !clock::has_ended(it.expires_ms));
+        let mut addresses =
+            state.nodes().map(|it| &it.address).chain(invited.map(|it| &it.address));
+        let address = join(&request.host, port);
+        addresses.any(|other| *other == address)
     };
     (PORT..PORT + 100).find(|port| !taken(*port)).unwrap_or(PORT)
 }
 
 fn put(grant: Grant) -> command::Kind {
     command::Kind::GrantPut(GrantPut { grant: Some(grant) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::test_state::Sample;
+
+    #[test]
+    fn nodes_that_are_invited_to_one_machine_get_different_ports() {
+        let mut sample = Sample::new(&["here"]);
+        let invited =
+            [("b", "one"), ("c", "one"), ("b", "one"), ("d", "two")].map(|(name, host)| {
+                let request = InviteNodeRequest { name: name.to_owned(), host: host.to_owned() };
+                let port = free_port(&sample.state, &request);
+                sample.apply(invitation(&sample.state, &request, port, name.as_bytes()).unwrap());
+                port
+            });
+        assert_eq!(invited, [7400, 7401, 7400, 7400]);
+    }
 }

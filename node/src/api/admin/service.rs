@@ -26,7 +26,7 @@ use tidegate_raft_store::LEVEL;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::access::{Access, Caller};
+use crate::access::Access;
 use crate::api::admin::access;
 use crate::api::admin::balance;
 use crate::api::admin::doctor;
@@ -355,13 +355,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RequireAccessRequest>,
     ) -> Answer<RequireAccessResponse> {
-        let caller = request.extensions().get::<Caller>();
-        if !caller.is_some_and(Caller::is_proven_admin) {
-            return Err(Status::failed_precondition(
-                "call this as an admin, with a certificate or token: otherwise nobody might be \
-                 able to change anything afterwards",
-            ));
-        }
+        access::may_require(&self.control, &request)?;
         let (actor, _) = open(request);
         self.act(actor, command::Kind::AccessRequire(AccessRequire {})).await?;
         Ok(Response::new(RequireAccessResponse {}))
@@ -371,6 +365,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Answer<CreateTokenResponse> {
+        access::may_send_secret(&request)?;
         let (actor, request) = open(request);
         let token = secret::new_token();
         self.act(actor, access::token(request, &token)?).await?;
@@ -378,14 +373,19 @@ impl Admin for AdminService {
     }
 
     async fn invite_node(&self, request: Request<InviteNodeRequest>) -> Answer<InviteNodeResponse> {
+        access::may_send_secret(&request)?;
         self.current().await?;
         let (actor, request) = open(request);
         let secret = secret::new_secret();
         let (invite, join, port) = self.control.read(|state| {
             let up = state.nodes().filter(|node| node.state() == NodeState::Up);
             let join = up.map(|node| node.address.clone()).collect();
-            let port = access::free_port(state, &request.host);
-            Ok::<_, Status>((access::invitation(state, &request, &secret)?, join, port.into()))
+            let port = access::free_port(state, &request);
+            Ok::<_, Status>((
+                access::invitation(state, &request, port, &secret)?,
+                join,
+                port.into(),
+            ))
         })?;
         self.act(actor, invite).await?;
         let invitation = secret.to_vec().into();

@@ -128,3 +128,26 @@ fn nothing_is_recorded_before_an_upgrade_is_finished() {
     assert_eq!(trail(&world.state).len(), 1, "the upgrade itself is the first entry");
     assert_eq!(world.state.is_known_to_all(&audited(pause("orders"))), Ok(()));
 }
+
+#[test]
+fn a_command_that_comes_after_its_callers_access_has_ended_is_refused() {
+    let by = |kind: CallerKind| {
+        let Kind::Audited(mut given) = audited(pause("orders")) else { unreachable!() };
+        given.actor.as_mut().unwrap().set_kind(kind);
+        Kind::Audited(given)
+    };
+    let mut world = World::running();
+    let cluster_id = "c".to_owned();
+    world.done(Kind::ClusterCreate(ClusterCreate { cluster_id, level: LEVEL, secured: true }));
+    world.apply(by(CallerKind::Unspecified));
+    assert_eq!(world.state.export_named("orders").unwrap().state(), ExportState::Active);
+    for kind in [CallerKind::Certificate, CallerKind::Token, CallerKind::Jwt] {
+        world.created(access::grant(kind, "dana", kind == CallerKind::Token));
+        world.done(by(kind));
+        world.done(access::revoke(kind, "dana"));
+        assert!(matches!(world.apply(by(kind)), outcome::Kind::Refused(_)));
+    }
+    let outcomes: Vec<_> = trail(&world.state).into_iter().map(|entry| entry.outcome).collect();
+    let no = "refused: not allowed";
+    assert_eq!(outcomes, [no, "", no, "", no, "", no]);
+}
