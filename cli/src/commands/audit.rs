@@ -56,6 +56,9 @@ The exit code is 1 if an entry is wrong; the first one is named.")]
     Verify {
         /// An exported file, or a node's archive [default: the entries of the cluster]
         file: Option<PathBuf>,
+        /// Entries before this one may be missing, as in a later file of an archive
+        #[arg(long, default_value_t = 1, value_name = "NUMBER")]
+        from: u64,
     },
 }
 
@@ -68,7 +71,7 @@ struct AuditView {
 struct EntryView {
     number: u64,
     at_ms: i64,
-    /// `certificate`, `token`, or `anonymous` if the caller has proven nothing.
+    /// `certificate`, `token`, `jwt`, or `anonymous` if the caller has proven nothing.
     caller: &'static str,
     /// Of the certificate or token.
     name: String,
@@ -116,8 +119,8 @@ pub(crate) async fn run(command: AuditCommand, common: &Common) -> Result<()> {
             output::show(common.output, &view, |it| table(&it.entries))
         }
         AuditCommand::Export { file } => export(cluster()?, file.as_deref()).await,
-        AuditCommand::Verify { file } => {
-            let mut chain = Chain::default();
+        AuditCommand::Verify { file, from } => {
+            let mut chain = Chain { from, ..Chain::default() };
             match &file {
                 Some(file) => chain.take_file(file)?,
                 None => {
@@ -204,6 +207,8 @@ async fn export(mut cluster: Cluster, file: Option<&Path>) -> Result<()> {
 /// Entries that are checked one after the other.
 #[derive(Debug, Default)]
 struct Chain {
+    /// The first entry must not have a higher number.
+    from: u64,
     first: Option<AuditEntry>,
     last: Option<AuditEntry>,
     count: u64,
@@ -213,6 +218,12 @@ impl Chain {
     /// Fails if this is not the next entry, or was changed.
     fn take(&mut self, entry: AuditEntry) -> Result<()> {
         check(self.last.as_ref(), &entry).map_err(|why| self.broken(&why))?;
+        if self.first.is_none() && entry.number > self.from {
+            let number = entry.number;
+            return Err(self.broken(&format!(
+                "the entries before {number} are missing; if they are kept elsewhere, add --from {number}"
+            )));
+        }
         self.count += 1;
         if self.first.is_none() {
             self.first = Some(entry.clone());
@@ -240,7 +251,7 @@ impl Chain {
     fn broken(&self, why: &str) -> Failure {
         let before = match self.count {
             0 => String::new(),
-            count => format!("; before it, {} are whole", entries(count)),
+            count => format!("; intact before it: {}", entries(count)),
         };
         Failure::failed(format!("{why}{before}"))
     }
@@ -270,7 +281,7 @@ fn whole(view: &WholeView) -> String {
         1 => String::new(),
         _ => format!("\nentries before {first} are not here"),
     };
-    format!("{count} from {from} to {to} are whole\nhash of entry {last}: {hash}{earlier}")
+    format!("{count} from {from} to {to}: intact\nhash of entry {last}: {hash}{earlier}")
 }
 
 fn entries(count: u64) -> String {
@@ -328,7 +339,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.jsonl");
         std::fs::write(&path, lines.join("\n")).unwrap();
-        let mut chain = Chain::default();
+        let mut chain = Chain { from: 2, ..Chain::default() };
         chain.take_file(&path).map(|()| chain.whole())
     }
 
@@ -348,6 +359,7 @@ mod tests {
         for (failure, start) in [
             (broken(|it| it[1] = it[1].replace("pause", "resume")), "entry 2 was changed"),
             (broken(|it| drop(it.remove(2))), "entry 3 is missing"),
+            (broken(|it| drop(it.drain(..2))), "the entries before 3 are missing"),
             (broken(|it| it.swap(1, 2)), "entry 2 is missing"),
             (broken(|it| it[3].truncate(40)), "entry 4 is damaged: line 4"),
             (broken(|it| it[0].clear()), "entry 1 is damaged"),
