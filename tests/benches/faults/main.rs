@@ -45,7 +45,7 @@ struct Flags {
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/bench"))]
     into: PathBuf,
     /// Section of the table
-    #[arg(long, default_value = "Faults")]
+    #[arg(long, env = "SECTION", default_value = "Faults")]
     section: String,
     /// Date and commit, for the table
     #[arg(long, default_value = "")]

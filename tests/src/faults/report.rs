@@ -94,8 +94,9 @@ impl Runs {
             true => (", to a table in PostgreSQL", "in the table, in the lake"),
             false => ("", "in the lake"),
         };
-        let run =
-            |run: &Run| format!("- `make faults SEED={} MINUTES={}`\n", run.seed, run.minutes);
+        let run = |run: &Run| {
+            format!("- `make faults SEED={} MINUTES={} RATE={rate}`\n", run.seed, run.minutes)
+        };
         let runs: String = self.0.iter().map(run).collect();
         let sum = |of: fn(&Verdict) -> u64| -> u64 {
             self.0.iter().map(|run| of(&run.done.verdict)).sum()
@@ -108,15 +109,16 @@ impl Runs {
             false => ("a bank", String::new()),
         };
         let count: usize = self.0.iter().map(|run| run.done.rounds.len()).sum();
+        let renewals: usize = self.0.iter().map(|run| run.done.renewals).sum();
         let memory = self.0.iter().map(|run| run.done.memory_bytes).max().unwrap_or(0) >> 20;
         format!(
-            "Measured {measured}:\n\n{runs}\n\
+            "Measured {measured}, with the `FAULTS` of the table:\n\n{runs}\n\
              {nodes} nodes, each in its own network; six generated shards of {rate} changes a\n\
              second each, {sources}; each goes to a lake on S3, to jsonl files{tables} and to a\n\
              subscriber. {count} faults, all of them shown to have happened. Nothing was lost:\n\
              {generated} generated changes{items} and {bank} of the bank arrived once and in order at the\n\
              subscriber, {places} and in the files, as they were written. The largest\n\
-             node used {memory} MiB.\n\n\
+             node used {memory} MiB. Certificates were renewed every 10 s; nodes took up new ones {renewals} times.\n\n\
              A stall is the longest time without a change of a shard, from the start of the fault until the\n\
              cluster had recovered. \"After its end\" is the time from the end of the fault until the next\n\
              change of a shard. The goal is for one of the two; the last column says how many of the shards'\n\
@@ -162,6 +164,7 @@ mod tests {
             history: vec![],
             verdict: Verdict::default(),
             memory_bytes: 0,
+            renewals: 0,
         };
         let measured = measured.to_owned();
         let setting = Setting { measured, nodes: 3, rate: 1, database: false, table: false };

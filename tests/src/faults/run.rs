@@ -51,6 +51,9 @@ pub struct Done {
     pub verdict: Verdict,
     /// The most memory that a node used.
     pub memory_bytes: u64,
+    /// How often a running node took up a new certificate.
+    #[serde(default)]
+    pub renewals: usize,
 }
 
 /// A run that ended with a violation.
@@ -94,10 +97,12 @@ async fn run_and_judge(
     let logs = save_logs(&folder, plan.arena.seed);
     let rounds = rounds.map_err(|error| (error, logs.clone()))?;
     let memory_bytes = arena.memory.worst_bytes;
+    let renewed = |node| arena.world.cluster.log(node).matches("replaced certificates").count();
+    let renewals = (0..arena.world.size()).map(renewed).sum();
     let verdict = judge(arena).await.map_err(|error| (error, logs.clone()))?;
     // The logs are of no use without a violation.
     drop(std::fs::remove_dir_all(logs));
-    Ok(Done { rounds, history: std::mem::take(history), verdict, memory_bytes })
+    Ok(Done { rounds, history: std::mem::take(history), verdict, memory_bytes, renewals })
 }
 
 async fn rounds(plan: &Plan, arena: &mut Arena, history: &mut Vec<String>) -> Outcome<Vec<Round>> {
