@@ -104,8 +104,7 @@ async fn probe(context: &Context, remote: Remote) -> (Remote, bool) {
             return job.source.discover().await.map(|_| true);
         }
         let Some(sink) = job.sinks.get(&remote.sink) else { return Ok(false) };
-        // One passed check is enough: the sink can be reached.
-        Ok(sinks::check(sink).await.iter().any(|check| check.passed))
+        Ok(sinks::answers(sink).await)
     };
     let answers = matches!(timeout(ANSWER_WAIT, asked).await, Ok(Ok(true)));
     (remote, answers)

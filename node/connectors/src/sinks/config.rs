@@ -38,6 +38,12 @@ pub trait SinkSettings: Debug + Send + Sync {
     /// Checks what the sink needs from its target, without a shard.
     async fn check(&self) -> Vec<Check>;
 
+    /// Whether this node reaches the target. An answer that takes most of a second counts as none,
+    /// so a sink whose checks are slow asks in a cheaper way.
+    async fn answers(&self) -> bool {
+        self.check().await.iter().any(|check| check.passed)
+    }
+
     /// Whether the target can report what it has. Standard output cannot.
     fn remembers(&self) -> bool {
         true
@@ -117,6 +123,11 @@ pub async fn open(config: &SinkConfig, shard: &SinkShard) -> Result<Opened> {
 /// See [`SinkSettings::admits`].
 pub async fn admits(config: &SinkConfig, shards: &[SinkShard]) -> Result<()> {
     config.settings().admits(shards).await
+}
+
+/// See [`SinkSettings::answers`].
+pub async fn answers(config: &SinkConfig) -> bool {
+    config.settings().answers().await
 }
 
 /// See [`SinkSettings::remembers`].

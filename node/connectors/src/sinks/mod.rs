@@ -29,7 +29,8 @@ use tonic::async_trait;
 
 pub use self::batch::{ChangeId, SinkBatch, memory_of};
 pub use self::config::{
-    SinkConfig, SinkSettings, SinkSpec, admits, check, location_settings, open, parse, remembers,
+    SinkConfig, SinkSettings, SinkSpec, admits, answers, check, location_settings, open, parse,
+    remembers,
 };
 #[cfg(feature = "jsonl")]
 pub use self::jsonl::JsonlConfig;

@@ -130,6 +130,16 @@ impl Store {
         }
     }
 
+    /// Sends one request to a bucket. A folder is written to, as a disk that hangs may still be read.
+    pub(super) async fn probe(&self) -> Result<()> {
+        const FILE: &str = ".tidegate-probe";
+        if self.remote {
+            return self.exists(FILE).await.map(drop);
+        }
+        self.put(FILE, Bytes::new()).await?;
+        self.delete(FILE).await
+    }
+
     /// Whether the file exists.
     pub(super) async fn exists(&self, path: &str) -> Result<bool> {
         match self.objects.head(&self.full(path)?).await {

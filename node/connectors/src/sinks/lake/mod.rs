@@ -103,6 +103,11 @@ impl SinkSettings for LakeConfig {
         };
         vec![check]
     }
+
+    async fn answers(&self) -> bool {
+        let Ok(store) = Store::open(self) else { return false };
+        store.probe().await.is_ok()
+    }
 }
 
 /// Races several requests to create a file, a few times. Returns the outcome of a later request:

@@ -192,6 +192,15 @@ async fn a_store_whose_conditional_writes_are_not_atomic_is_refused() {
     assert!(!checks[0].passed && checks[0].detail.contains("two owners"), "{checks:?}");
 }
 
+#[tokio::test]
+async fn a_probe_asks_only_whether_the_store_is_there() {
+    let moto = Moto::start_after(NO_CONDITIONAL_WRITES).await;
+    let lake = moto.config("s3://lake/x");
+    assert!(lake.answers().await);
+    drop(moto);
+    assert!(!lake.answers().await);
+}
+
 /// Makes moto refuse conditional writes, as old gateways do.
 const NO_CONDITIONAL_WRITES: &str = "
 from moto.s3.responses import S3Response
