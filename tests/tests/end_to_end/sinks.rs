@@ -228,3 +228,25 @@ async fn a_plan_says_what_would_not_work() {
     let text = String::from_utf8_lossy(&again.stdout) + String::from_utf8_lossy(&again.stderr);
     words.iter().for_each(|word| assert!(text.contains(word), "{word} is missing in: {text}"));
 }
+
+/// Each writer that starts has the waiting checkpoints recorded, beside the node's own tick. One that
+/// overtook another would have that refused, and its changes would be missing from the totals.
+#[tokio::test(flavor = "multi_thread")]
+async fn writers_that_start_do_not_reorder_checkpoints() {
+    let _lock = cluster_lock().await;
+    let cluster = Cluster::start_in(&std::env::temp_dir(), 3, "[cluster]\ntick-ms = 2\n").await;
+    cluster.apply(&format!(
+        "name = 'many'\n[source]\nkind = 'datagen'\nshards = 24\nrate-per-second = 200\n\
+         [[sink]]\nkind = 'jsonl'\npath = {:?}\n",
+        cluster.folder().join("lines")
+    ));
+    for _ in 0..8 {
+        let before = cluster.delivered("many", "jsonl");
+        cluster.until("more is delivered", |it| it.delivered("many", "jsonl") > before).await;
+        run_ok(&cluster, &["export", "pause", "many"]);
+        run_ok(&cluster, &["export", "resume", "many"]);
+    }
+    for log in (0..3).map(|node| cluster.log(node)) {
+        assert_eq!(log.lines().find(|line| line.contains("checkpoint refused")), None);
+    }
+}

@@ -1,6 +1,7 @@
 //! Gathers reports, and proposes them to the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +27,18 @@ pub struct Checkpointer {
     control: Control,
     spool: Arc<Spool>,
     reports: Arc<Reports>,
+    /// Counts the calls of [`Checkpointer::flush`].
+    flushes: AtomicU64,
+    /// Reports add up, so commands are proposed one at a time, each until it is recorded.
+    outbox: tokio::sync::Mutex<Outbox>,
+}
+
+#[derive(Debug, Default)]
+struct Outbox {
+    /// Proposed again until its outcome is known: the state recognizes checkpoints that it has.
+    command: Option<Checkpoints>,
+    /// The reports from before this many flushes are recorded.
+    flushed: u64,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +91,8 @@ impl Checkpointer {
     /// recorded.
     #[must_use]
     pub fn new(control: Control, spool: Arc<Spool>) -> Self {
-        Self { control, spool, reports: Arc::default() }
+        let (reports, flushes, outbox) = Default::default();
+        Self { control, spool, reports, flushes, outbox }
     }
 
     /// For the owner of `shard` under `epoch`.
@@ -100,18 +114,32 @@ impl Checkpointer {
                 _ = idle_ticks.tick() => if !self.report_idle() { continue },
             }
             ticks.tick().await;
-            if let Some(command) = self.take() {
-                self.propose_until_recorded(command).await;
-            }
+            self.flush_until_recorded().await;
         }
     }
 
-    /// Proposes the reports that are still waiting, before a shutdown.
+    /// Records all earlier reports without waiting for a tick; callers that come together share one
+    /// command. If this fails or is dropped, the reports go out with the next.
     pub async fn flush(&self) -> Result<()> {
-        match self.take() {
-            Some(command) => self.propose(&command).await,
-            None => Ok(()),
+        let earlier = self.flushes.fetch_add(1, Ordering::SeqCst);
+        let mut outbox = self.outbox.lock().await;
+        if outbox.flushed > earlier {
+            return Ok(());
         }
+        self.send(&mut outbox).await?;
+        let flushes = self.flushes.load(Ordering::SeqCst);
+        outbox.command = self.take();
+        self.send(&mut outbox).await?;
+        outbox.flushed = flushes;
+        Ok(())
+    }
+
+    async fn send(&self, outbox: &mut Outbox) -> Result<()> {
+        if let Some(command) = &outbox.command {
+            self.propose(command).await?;
+        }
+        outbox.command = None;
+        Ok(())
     }
 
     fn report_idle(&self) -> bool {
@@ -123,11 +151,9 @@ impl Checkpointer {
         pending.take(self.control.node(), clock::now_ms())
     }
 
-    /// Proposes the same command until its outcome is known: the state recognizes checkpoints
-    /// that it already has.
-    async fn propose_until_recorded(&self, command: Checkpoints) {
+    async fn flush_until_recorded(&self) {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        while let Err(error) = self.propose(&command).await {
+        while let Err(error) = self.flush().await {
             tracing::warn!(error = %error, "cannot record checkpoints yet; trying again");
             tokio::time::sleep(backoff.wait()).await;
         }
