@@ -9,7 +9,7 @@ use super::event::{Answer, MS, Machine, Micros, Timer};
 use super::node::Purpose;
 use super::spool::{Log, Unsynced};
 use super::world::World;
-use crate::cluster::control::done;
+use crate::cluster::outcome::done;
 use crate::log::checkpoint::pending::Report;
 use crate::log::checkpoint::ticker::recorded;
 use crate::log::spool::retention::{INTERVAL, Mark};

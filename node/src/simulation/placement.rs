@@ -8,8 +8,8 @@ use super::Broken;
 use super::event::{Answer, Event, MS, Machine, Message, Micros, Timer};
 use super::node::Purpose;
 use super::world::World;
-use crate::cluster::control::done;
 use crate::cluster::members::up;
+use crate::cluster::outcome::done;
 use crate::cluster::placement::planner::INTERVAL;
 
 const PROPOSE_WAIT: Micros = 10_000 * MS;
