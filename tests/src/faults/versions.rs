@@ -59,7 +59,7 @@ pub(super) async fn encrypt(arena: &mut Arena) -> Outcome<()> {
     let next = arena.next.take().ok_or("there is no other version")?;
     RollingUpgrade::new(0, Duration::ZERO).roll(arena, &next).await?;
     arena.world.cluster.adopt(next.clone());
-    let finished = arena.world.cluster.cli(&["cluster", "finish-upgrade"]);
+    let finished = arena.world.cluster.cli(&["cluster", "finish-upgrade", "--yes"]);
     if !finished.status.success() {
         return Err(String::from_utf8_lossy(&finished.stderr).into());
     }
