@@ -56,7 +56,7 @@ running() {
   pid="$(<"$file")"
   [[ "$pid" =~ ^[0-9]+$ && -r "/proc/$pid/cmdline" ]] || return 1
   # The id may belong to another process by now: checks that --data is in this folder.
-  tr '\0' '\n' <"/proc/$pid/cmdline" 2>/dev/null | grep -qxF -- "$DIR/$1" || return 1
+  grep -sqzxF -- "$DIR/$1" "/proc/$pid/cmdline" || return 1
   [[ "$(awk '{print $3}' "/proc/$pid/stat" 2>/dev/null)" != Z ]] || return 1
   echo "$pid"
 }

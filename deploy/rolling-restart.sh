@@ -20,7 +20,7 @@ can be reached by ssh under the node's name:
 
 Connects to $TIDEGATE_ENDPOINT (default: http://127.0.0.1:7400), or to another node
 if that does not answer. Runs the program $TIDEGATE, or else `tidegate` from PATH or
-~/.cache/tidegate/target/debug.
+~/.cache/tidegate/target/debug. For an encrypted cluster, set $TIDEGATE_TLS.
 TEXT
 }
 
@@ -59,8 +59,10 @@ state() { awk -v name="$1" '$1 == name { print $2, $3 }' <<<"$2"; }
 
 all="$(nodes)"
 # The first endpoint is restarted, too: meanwhile, another node answers.
-others="$(awk '{ printf ",http://%s", $5 }' <<<"$all")"
-export TIDEGATE_ENDPOINT="${TIDEGATE_ENDPOINT:-http://127.0.0.1:7400}$others"
+scheme="http${TIDEGATE_TLS:+s}"
+[[ "${TIDEGATE_ENDPOINT:-}" != http://* ]] || scheme=http
+others="$(awk -v scheme="$scheme" '{ printf ",%s://%s", scheme, $5 }' <<<"$all")"
+export TIDEGATE_ENDPOINT="${TIDEGATE_ENDPOINT:-$scheme://127.0.0.1:7400}$others"
 
 # If the script ends while a node is drained, for example by an interrupt, the node is uncordoned.
 drained=""
@@ -90,7 +92,7 @@ while read -r name _ _ cordoned _ <&3; do
   if [[ "$cordoned" != True ]]; then
     ask node uncordon "$name" >/dev/null
     # The node that answers may not know it yet.
-    until nodes | grep -q "^$name .* False " || ((tries-- <= 0)); do sleep 0.2; done
+    until grep -q "^$name .* False " <<<"$(nodes)" || ((tries-- <= 0)); do sleep 0.2; done
   fi
   drained=""
   echo "$name: up"
