@@ -16,6 +16,7 @@ mod key; // keys whose bytes sort like the keys
 mod progress; // adding up progress
 mod shard; // methods of `Shard`
 mod token; // positions in a feed
+mod wire; // encoding of gRPC messages
 
 pub use batch::{BatchBuilder, Draft, Pending, Stamp, Told};
 pub use changes::Documents;

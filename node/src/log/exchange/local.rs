@@ -14,6 +14,9 @@ use crate::log::spool::{MarkWatch, ShardLog, Spool};
 
 /// About how many bytes of key index rows are sent at a time, before compression.
 const PAGE_BYTES: usize = 1 << 20;
+/// About the most bytes of batches that are read at a time, however large the credit. More would have
+/// left the processor's cache when it is sent, and need fresh pages of memory on both sides.
+const CHUNK_BYTES: u64 = 384 << 10;
 
 /// The sending side of a fetch.
 #[async_trait]
@@ -68,8 +71,8 @@ impl LocalFetch {
         let retains_nothing = after == OLDEST && first > last && last > Sequence(0);
         let after = fetch_start(shard, first, last, after)?;
         let stable = log.stable();
-        // Half of the credit at a time, so that the next read overlaps the previous transfer.
-        let (chunk_bytes, memory) = (credit.bytes / 2, credit.memory);
+        // At most half of the credit, so that the next read overlaps the previous transfer.
+        let (chunk_bytes, memory) = ((credit.bytes / 2).min(CHUNK_BYTES), credit.memory);
         let grant = memory.hold(0);
         Ok(Self { log, epoch, after, stable, chunk_bytes, memory, grant, retains_nothing })
     }

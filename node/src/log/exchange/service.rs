@@ -230,7 +230,9 @@ async fn next_after(
     not_before: Instant,
     room: bool,
 ) -> Result<Fetched, Error> {
-    sleep_until(not_before).await;
+    if not_before > Instant::now() {
+        sleep_until(not_before).await;
+    }
     outbound.next(room).await
 }
 

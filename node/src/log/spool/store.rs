@@ -269,7 +269,7 @@ impl Spool {
         }
         while let (Some(key), Some(value)) = (rows.key(), rows.value()) {
             let Some((of, first)) = keys::read_frame_key(key) else { break };
-            if of != shard || first > upto || bytes >= bytes_max {
+            if of != shard || first > upto {
                 break;
             }
             let frame = Frame::parse(value.to_vec().into()).map_err(|e| batch(first).because(e))?;
@@ -280,6 +280,10 @@ impl Spool {
             if frame.last() >= next && frame.last() <= upto {
                 bytes += frame.bytes().len();
                 frames.push(frame);
+            }
+            // Moving on reads the next batch from its file, needed or not.
+            if bytes >= bytes_max.max(1) || at > upto {
+                break;
             }
             rows.next();
         }
