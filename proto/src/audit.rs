@@ -123,7 +123,12 @@ pub fn from_line(line: &str) -> Result<AuditEntry, String> {
     Ok(AuditEntry {
         number: line.number,
         at_ms: line.at_ms,
-        actor: Some(Actor { kind: (*kind).into(), name: line.name, address: line.address }),
+        actor: Some(Actor {
+            kind: (*kind).into(),
+            name: line.name,
+            address: line.address,
+            ..Actor::default()
+        }),
         act: line.act,
         outcome: line.outcome,
         previous: bytes(&line.previous)?.into(),
@@ -143,7 +148,12 @@ mod tests {
             let mut entry = AuditEntry {
                 number,
                 at_ms: 1_700_000_000_000,
-                actor: Some(Actor { kind: CallerKind::Certificate.into(), name, address }),
+                actor: Some(Actor {
+                    kind: CallerKind::Certificate.into(),
+                    name,
+                    address,
+                    ..Actor::default()
+                }),
                 act: "export pause \"größe\"\n".to_owned(),
                 outcome: "refused: not found".to_owned(),
                 previous: entries.last().map(|it| it.hash.clone()).unwrap_or_default(),

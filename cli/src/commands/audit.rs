@@ -323,7 +323,12 @@ mod tests {
             let mut entry = AuditEntry {
                 number,
                 at_ms: 1_804_118_399_999,
-                actor: Some(Actor { kind, name, address: "10.0.0.1".to_owned() }),
+                actor: Some(Actor {
+                    kind,
+                    name,
+                    address: "10.0.0.1".to_owned(),
+                    ..Actor::default()
+                }),
                 act: "export pause orders".to_owned(),
                 previous: std::mem::take(&mut previous).into(),
                 ..AuditEntry::default()

@@ -119,22 +119,28 @@ impl Caller {
 
     /// As the audit trail names the caller. An unknown token proves nothing.
     pub(crate) fn actor(&self) -> Actor {
-        let token = |hash| {
-            self.access.control().read(|state| {
-                let grant = state.grant_with_secret(CallerKind::Token, hash);
-                grant.map(|grant| (CallerKind::Token, grant.name.clone()))
-            })
-        };
-        let proven = match &self.proof {
-            Proof::None => None,
-            Proof::Certificate(presented) => {
-                Some((CallerKind::Certificate, presented.certificate.name.clone()))
-            }
-            Proof::Token(hash) => token(hash),
-            Proof::Jwt(subject) => Some((CallerKind::Jwt, subject.name.clone())),
-        };
-        let (kind, name) = proven.unwrap_or_default();
-        Actor { kind: kind.into(), name, address: self.address.to_string() }
+        self.access.control().read(|state| {
+            let proven = match &self.proof {
+                Proof::None => None,
+                Proof::Certificate(presented) => {
+                    Some((CallerKind::Certificate, presented.certificate.name.clone(), 0))
+                }
+                Proof::Token(hash) => {
+                    let grant = state.grant_with_secret(CallerKind::Token, hash);
+                    grant.map(|grant| (CallerKind::Token, grant.name.clone(), grant.id))
+                }
+                Proof::Jwt(subject) => Some((CallerKind::Jwt, subject.name.clone(), 0)),
+            };
+            let role = match self.granted(state) {
+                Ok(Rights::Granted(Some(Role::Viewer), _)) => GrantedRole::Viewer,
+                Ok(Rights::Granted(Some(Role::Operator), _)) => GrantedRole::Operator,
+                Ok(Rights::Granted(Some(Role::Admin), _)) => GrantedRole::Admin,
+                _ => GrantedRole::Unspecified,
+            };
+            let (kind, name, token) = proven.unwrap_or_default();
+            let address = self.address.to_string();
+            Actor { kind: kind.into(), name, address, token, role: role.into() }
+        })
     }
 
     /// Completes once the caller may no longer read the feed of `export`, or, without one, is no

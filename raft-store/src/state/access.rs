@@ -41,12 +41,15 @@ impl State {
         self.grants.values().find(|grant| grant.kind() == kind && grant.secret_hash == hash)
     }
 
-    /// Whether `actor` has no access at all. The node that was called has checked its rights, but
-    /// possibly by a state from before they were revoked.
+    /// Whether `actor` has lost rights. The node that was called has checked them, but possibly by
+    /// an earlier state.
     pub(super) fn is_shut_out(&self, actor: &Actor) -> bool {
-        let grant = self.grant_of(actor.kind(), &actor.name);
-        let has_access = match grant {
-            Some(grant) => !grant.revoked,
+        let has_access = match self.grant_of(actor.kind(), &actor.name) {
+            Some(grant) => {
+                let is_replaced = actor.token != 0 && actor.token != grant.id;
+                let is_lowered = grant.role() != Role::Unspecified && grant.role() < actor.role();
+                !(grant.revoked || is_replaced || is_lowered)
+            }
             // It may name a role, or a node.
             None => actor.kind() == CallerKind::Certificate,
         };

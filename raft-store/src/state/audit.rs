@@ -36,7 +36,7 @@ impl State {
                 self.apply_one(At { ms: proposed_ms, ..at }, kind)
             }
             Some(_) => invalid("there is no command in it that this version knows"),
-            None => conflict("the caller has no access; it may have been revoked a moment ago"),
+            None => conflict("the caller's access was revoked or lowered a moment ago"),
         };
         // Until the upgrade is finished, the previous version must be able to read the state. A
         // command that finishes it is the first to be recorded.
@@ -57,7 +57,7 @@ impl State {
         let mut entry = AuditEntry {
             number,
             at_ms: at.ms,
-            actor: Some(Actor { kind: actor.kind, name, address }),
+            actor: Some(Actor { kind: actor.kind, name, address, ..Actor::default() }),
             act: short(act),
             outcome: outcome.to_owned(),
             previous,

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use tidegate_proto::audit::check;
-use tidegate_proto::v1::{Actor, AuditTrim, Audited};
+use tidegate_proto::v1::{Actor, AuditTrim, Audited, Role};
 
 use super::random::{any_draw, command};
 use super::*;
@@ -13,6 +13,7 @@ pub(super) fn audited(kind: Kind) -> Kind {
         kind: CallerKind::Certificate.into(),
         name: "dana".to_owned(),
         address: "10.0.0.1".to_owned(),
+        ..Actor::default()
     };
     let command = Command { version: 1, proposed_ms: 1000, kind: Some(kind) };
     let command = Some(Box::new(command));
@@ -150,4 +151,27 @@ fn a_command_that_comes_after_its_callers_access_has_ended_is_refused() {
     let outcomes: Vec<_> = trail(&world.state).into_iter().map(|entry| entry.outcome).collect();
     let no = "refused: not allowed";
     assert_eq!(outcomes, [no, "", no, "", no, "", no]);
+}
+
+#[test]
+fn a_command_is_refused_if_its_token_was_replaced_or_its_role_lowered() {
+    let by = |kind: CallerKind, token: u64, role: Role| {
+        let Kind::Audited(mut given) = audited(pause("orders")) else { unreachable!() };
+        given.actor =
+            given.actor.map(|it| Actor { kind: kind.into(), token, role: role.into(), ..it });
+        Kind::Audited(given)
+    };
+    let mut world = World::running();
+    let cluster_id = "c".to_owned();
+    world.done(Kind::ClusterCreate(ClusterCreate { cluster_id, level: LEVEL, secured: true }));
+    let first = world.created(access::grant(CallerKind::Token, "dana", true));
+    world.done(access::revoke(CallerKind::Token, "dana"));
+    let second = world.created(access::grant(CallerKind::Token, "dana", true));
+    world.created(access::grant(CallerKind::Certificate, "dana", false));
+
+    world.apply(by(CallerKind::Token, first, Role::Operator));
+    world.apply(by(CallerKind::Certificate, 0, Role::Admin));
+    assert_eq!(world.state.export_named("orders").unwrap().state(), ExportState::Active);
+    world.done(by(CallerKind::Token, second, Role::Operator));
+    world.done(by(CallerKind::Certificate, 0, Role::Operator));
 }
