@@ -18,9 +18,9 @@ can be reached by ssh under the node's name:
   deploy/rolling-restart.sh deploy/cluster.sh restart
   rolling-restart.sh sh -c 'ssh "$1" sudo systemctl restart tidegated' restart
 
-Connects to $TIDEGATE_ENDPOINT (default: http://127.0.0.1:7400), or to another node
-if that does not answer. Runs the program $TIDEGATE, or else `tidegate` from PATH or
-~/.cache/tidegate/target/debug. For an encrypted cluster, set $TIDEGATE_TLS.
+Connects as `tidegate` does: by $TIDEGATE_ENDPOINT and $TIDEGATE_TLS, or the current
+context; then to whichever node answers. Runs the program $TIDEGATE, or else `tidegate`
+from PATH or ~/.cache/tidegate/target/debug.
 TEXT
 }
 
@@ -59,10 +59,11 @@ state() { awk -v name="$1" '$1 == name { print $2, $3 }' <<<"$2"; }
 
 all="$(nodes)"
 # The first endpoint is restarted, too: meanwhile, another node answers.
-scheme="http${TIDEGATE_TLS:+s}"
-[[ "${TIDEGATE_ENDPOINT:-}" != http://* ]] || scheme=http
-others="$(awk -v scheme="$scheme" '{ printf ",%s://%s", scheme, $5 }' <<<"$all")"
-export TIDEGATE_ENDPOINT="${TIDEGATE_ENDPOINT:-$scheme://127.0.0.1:7400}$others"
+# Without a scheme, `tidegate` chooses it by whether it has certificates.
+scheme=""
+[[ "${TIDEGATE_ENDPOINT:-}" != http://* ]] || scheme=http://
+members="$(awk -v scheme="$scheme" '{ print scheme $5 }' <<<"$all" | paste -sd ,)"
+export TIDEGATE_ENDPOINT="${TIDEGATE_ENDPOINT:+$TIDEGATE_ENDPOINT,}$members"
 
 # If the script ends while a node is drained, for example by an interrupt, the node is uncordoned.
 drained=""
