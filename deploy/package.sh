@@ -31,7 +31,7 @@ build() {
   cargo build --release --locked -p tidegate-node -p tidegate-cli --bins \
     --config "target.'cfg(target_env = \"gnu\")'.rustflags = ['-L', 'native=$static']"
   PROGRAMS="$CARGO_TARGET_DIR/release"
-  ! objdump -p "$PROGRAMS/tidegated" | grep -q 'NEEDED.*libstdc++' || die "tidegated still needs the shared C++ library; check how it was linked"
+  ! grep -q 'NEEDED.*libstdc++' <<<"$(objdump -p "$PROGRAMS/tidegated")" || die "tidegated still needs the shared C++ library; check how it was linked"
 }
 
 # The newest version of a library's symbols (such as GLIBC) that the programs need; empty if they
