@@ -8,6 +8,10 @@ shift
 if [[ " $* " == *" --crate-name build_script_"* || " $* " != *" --crate-name tidegate"* ]]; then
   exec "$rustc" "$@"
 fi
+# These have none of the parsers, and take longest to optimize.
+if [[ " $* " =~ " --crate-name tidegate_"(node|raft_store)" " ]]; then
+  exec "$rustc" "$@" -Copt-level=0 -Cdebuginfo=0
+fi
 exec "$rustc" "$@" -Cpasses=sancov-module -Ccodegen-units=1 \
   -Cllvm-args=-sanitizer-coverage-level=4 \
   -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \

@@ -155,6 +155,12 @@ async fn cargo_installs_the_programs_from_a_repository() {
         cargo.args([command, "--locked"]);
         cargo.args(["--profile", "dev", "--target-dir"]).arg(at("target"));
         cargo.env("CARGO_BUILD_BUILD_DIR", binaries().parent().unwrap());
+        // Cargo sets these for this test. The build script of ring takes them for changed settings,
+        // and all that depends on it would be compiled again, now and in the next build.
+        for name in ["NAME", "VERSION_MAJOR", "VERSION_MINOR", "VERSION_PATCH", "VERSION_PRE"] {
+            cargo.env_remove(format!("CARGO_PKG_{name}"));
+        }
+        cargo.env_remove("CARGO_MANIFEST_DIR");
         cargo
     };
     let mut check = cargo("check");
