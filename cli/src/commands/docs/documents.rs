@@ -85,14 +85,32 @@ impl<R: BufRead> Documents<R> {
     }
 }
 
-/// The first line that is not empty, with those before it; only the beginning of a long one.
+/// The first line that is not empty, with those before it; only the beginning of a long one, and
+/// none after [`HEAD_BYTES_MAX`] of empty lines.
 fn head(text: &mut Text) -> Result<Vec<u8>> {
-    let mut head = Vec::new();
-    while head.trim_ascii().is_empty() {
+    let (mut head, mut line) = (Vec::new(), 0);
+    while head[line..].trim_ascii().is_empty() && (head.len() as u64) < HEAD_BYTES_MAX {
+        line = head.len();
         let read = text.by_ref().take(HEAD_BYTES_MAX).read_until(b'\n', &mut head);
         if read.map_err(|error| read_error(Location::START, &error))? == 0 {
             break;
         }
     }
     Ok(head)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seventeen bytes of zstd make a file of a hundred thousand empty lines.
+    #[test]
+    fn empty_lines_before_the_first_document_are_not_all_kept() {
+        let text = || -> Text { Box::new(Cursor::new("\n".repeat(200_000) + "{\"id\":1}")) };
+        assert_eq!(head(&mut text()).unwrap().len() as u64, HEAD_BYTES_MAX);
+        let (input, key) = (Input::new(PathBuf::new()), Some("id".to_owned()));
+        let (file, mut found) = (DocumentFile { input, key, json_columns: Vec::new() }, Vec::new());
+        assert!(file.read(text()).unwrap().next(&mut found).unwrap().is_some());
+        assert_eq!(found, b"{\"id\":1}");
+    }
 }

@@ -4,6 +4,7 @@
 //! Only columns that the user names contain JSON.
 
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::io::{self, BufRead, Read};
 use std::rc::Rc;
 
@@ -59,8 +60,7 @@ impl<R: BufRead> Rows<R> {
         if let Some(missing) = json.iter().find(|name| names.iter().all(|it| it != *name)) {
             return Err(Failure::usage(format!("the file has no column \"{missing}\"")));
         }
-        let has_duplicate =
-            names.iter().enumerate().any(|(at, name)| names.iter().take(at).any(|it| it == name));
+        let has_duplicate = names.iter().collect::<HashSet<_>>().len() < names.len();
         if has_duplicate {
             return Err(Location::START.failure("names two columns the same; rename one of them"));
         }
