@@ -76,8 +76,9 @@ bench-redis: deps ## Export a Redis through failures; RATE=100000 writes per sec
 faults: deps ## Inject faults into a cluster; SEED=7 MINUTES=20 FAULTS=F5,F9. Needs root
 	SEED=$(SEED) MINUTES=$(MINUTES) FAULTS=$(FAULTS) FROM=$(FROM) ./deploy/faults.sh
 
-kills: ## Kill and freeze writers of the PostgreSQL sink; KILLS=200 SEED=7
-	KILLS=$(KILLS) SEED=$(SEED) cargo test --workspace --lib -- --nocapture postgres::tests::kills
+kills: deps ## Kill and freeze writers of the PostgreSQL and Kafka sinks; KILLS=200 SEED=7
+	cargo build --workspace --bins
+	KILLS=$(KILLS) SEED=$(SEED) cargo test --workspace --tests -- --nocapture ::tests::kills kafka::a_consumer
 
 fuzz: deps ## Search for input that breaks a parser; F=dump MINUTES=60, without F all
 	./deploy/fuzz.sh "$(F)" $(MINUTES)

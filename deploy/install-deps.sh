@@ -5,6 +5,7 @@ set -euo pipefail
 
 CACHE="${TIDEGATE_CACHE:-$HOME/.cache/tidegate}"
 SIMULATOR="amplify-dynamodb-simulator@2.9.30"
+KAFKA=4.4.0
 # py-rattler installs packages from conda-forge.
 PYTHON_PACKAGES=("duckdb==2.0.0" "moto[server]==5.2.5" "py-rattler==0.28.0")
 # Versions that Debian 12 does not have, in addition to its Redis 7. Valkey and Redis use the same
@@ -22,6 +23,10 @@ missing_packages() {
   compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null || echo libclang-dev
   command -v g++ >/dev/null || echo g++
   command -v make >/dev/null || echo make
+  # For the Kafka client.
+  command -v pkg-config >/dev/null || echo pkg-config
+  [[ -e /usr/include/openssl/ssl.h ]] || echo libssl-dev
+  command -v mvn >/dev/null || echo maven
   command -v curl >/dev/null || echo curl
   command -v java >/dev/null || echo openjdk-17-jre-headless
   command -v python3 >/dev/null || echo python3
@@ -82,6 +87,30 @@ install_dynamodb_local() {
   rm -rf "$work"
 }
 
+# The Kafka broker with its libraries, for the tests.
+install_kafka() {
+  local target="$CACHE/servers/kafka=$KAFKA" work
+  [[ ! -e "$target" ]] || return 0
+  echo "fetching Kafka $KAFKA (43 MB)"
+  mkdir -p "$CACHE/servers"
+  work="$(mktemp -d "$CACHE/.kafka.XXXXXX")"
+  artifact() { printf '<groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version>' "$@"; }
+  cat >"$work/pom.xml" <<END
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  $(artifact tidegate broker 1)
+  <dependencies>
+    <dependency>$(artifact org.apache.kafka kafka_2.13 "$KAFKA")</dependency>
+    <dependency>$(artifact org.slf4j slf4j-simple 1.7.36)</dependency>
+  </dependencies>
+</project>
+END
+  mvn --batch-mode --quiet --file "$work" dependency:copy-dependencies -DincludeScope=runtime ||
+    die "cannot fetch Kafka $KAFKA; is Maven Central reachable?"
+  mv "$work/target/dependency" "$target"
+  rm -rf "$work"
+}
+
 # A Parquet reader and an S3 server, for the tests.
 install_python_packages() {
   local target="$CACHE/py" stamp
@@ -128,5 +157,6 @@ END
 install_packages
 check_rust
 install_dynamodb_local
+install_kafka
 install_python_packages
 install_servers

@@ -85,6 +85,7 @@ debian_package() {
   (cd "$root" && find etc -type f -printf '/%p\n' | sort) >"$root/DEBIAN/conffiles"
   install -m 755 deploy/package/{postinst,prerm,postrm} "$root/DEBIAN/"
   depends="libc6 (>= $(newest GLIBC)), libgcc-s1, systemd | systemd-standalone-sysusers"
+  [[ -z "$(newest OPENSSL)" ]] || depends+=", libssl3 (>= $(newest OPENSSL))"
   # Only programs that `build` has not built need the shared library.
   [[ -z "$(newest GLIBCXX)" ]] || depends+=", libstdc++6 (>= $(c++ -dumpversion))"
   cat >"$root/DEBIAN/control" <<CONTROL
@@ -121,6 +122,7 @@ tarball() {
 mkdir -p "$DIST"
 gather
 needs="glibc $(newest GLIBC)"
+[[ -z "$(newest OPENSSL)" ]] || needs+=" and OpenSSL $(newest OPENSSL)"
 if command -v dpkg-deb >/dev/null; then
   debian_package
 else

@@ -12,6 +12,7 @@ pub mod faults;
 pub mod feed;
 pub mod figures;
 pub mod jwt;
+pub mod kafka;
 pub mod lake;
 pub mod latest;
 pub mod machine;

@@ -44,7 +44,9 @@ const RANKS: [(&str, &[&[&str]]); 2] = [
 ];
 
 /// Packages that would bring a second TLS library, or unwanted C code.
-const BANNED: [&str; 3] = ["openssl", "openssl-sys", "aws-lc-sys"];
+const BANNED: [&str; 2] = ["openssl", "aws-lc-sys"];
+/// The packages that may depend on `openssl-sys`, for the feature `kafka`: librdkafka has no other TLS.
+const WITH_OPENSSL: [&str; 2] = ["rdkafka-sys", "tidegate-connectors"];
 
 #[test]
 fn files_are_short() {
@@ -107,6 +109,8 @@ fn every_rule_finds_what_breaks_it() {
 
     let lock = "name = \"openssl\"\nname = \"openssl-probe\"\nsource = \"git+https://x/y\"\n";
     assert_eq!(bad_packages(lock).len(), 2);
+    let lock = "name = \"rdkafka-sys\"\n \"openssl-sys\",\nname = \"other\"\n \"openssl-sys\",\n";
+    assert_eq!(bad_packages(lock).len(), 1);
 }
 
 #[test]
@@ -220,9 +224,13 @@ fn module(path: &Path) -> Option<Module> {
 }
 
 fn bad_packages(lock: &str) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let (mut complaints, mut package) = (Vec::new(), "");
     for (number, line) in (1..).zip(lock.lines()) {
         let value = |key: &str| Some(line.strip_prefix(key)?.trim_matches(['"', ' ', '=']));
+        package = value("name").unwrap_or(package);
+        if line.starts_with(" \"openssl-sys") && !WITH_OPENSSL.contains(&package) {
+            complaints.push(format!("Cargo.lock:{number}: {package} uses OpenSSL; choose rustls"));
+        }
         if let Some(name) = value("name").filter(|name| BANNED.contains(name)) {
             let why = "choose the features that bring rustls with ring";
             complaints.push(format!("Cargo.lock:{number}: package {name} is banned; {why}"));

@@ -14,10 +14,11 @@ const SINCE: [(&str, &str, u32); 9] = [
     ("sink", "server-name", 5),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
-const SINCE_OF_KIND: [(&str, &str, &str, u32); 3] = [
+const SINCE_OF_KIND: [(&str, &str, &str, u32); 4] = [
     ("source", "embedded", "ca-file", 5),
     ("source", "dynamodb", "ca-file", 5),
     ("sink", "lake", "ca-file", 5),
+    ("sink", "kafka", "kind", 5),
 ];
 
 /// The lowest level whose nodes can read this export file; 0 if all can.
@@ -51,6 +52,7 @@ mod tests {
         assert_eq!(level(&format!("{plain}documents = \"json\"\n")), 4);
         assert_eq!(level(&format!("{plain}[retention]\nbehind-bytes = 5\n")), 4);
         assert_eq!(level(&format!("{plain}[retention]\nhours = 5\n")), 0);
+        assert_eq!(level(&plain.replace("lake", "kafka")), 5);
     }
 
     #[test]

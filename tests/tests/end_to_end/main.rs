@@ -14,6 +14,7 @@ mod faults;
 mod files;
 mod followed;
 mod gaps;
+mod kafka;
 mod leaders;
 mod limits;
 mod majority;

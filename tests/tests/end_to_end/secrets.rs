@@ -100,6 +100,10 @@ async fn use_other_stores(search: &mut Search, cluster: &Cluster) {
         lake("path = 's3://lake'\naccess-key = 'local'"),
         lake("path = 'gs://lake'"),
         lake("path = 'az://lake@account'"),
+        format!(
+            "kind = 'kafka'\nbrokers = '127.0.0.1:{port}'\nconnect-timeout-ms = 200\n\
+             user = 'a'\npassword = '{secret}'\nproperties.ssl.key.password = '{secret}'"
+        ),
     ];
     let mut spec = format!(
         "name = 'stores'\n[source]\nkind = 'dynamodb'\ntable = '{TABLE}'\nregion = 'us-east-1'\n\

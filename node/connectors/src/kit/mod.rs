@@ -12,7 +12,7 @@ mod work; // owned tasks and blocking calls
 
 pub use operation::operation_name;
 pub use path::{explain_io, path_part};
-pub use reference::resolve;
+pub use reference::{is_reference, resolve};
 pub use secret::Secret;
 pub use settings::{explain, one_of, parse};
 pub use work::{OwnedTask, blocking, compute, unfinished};

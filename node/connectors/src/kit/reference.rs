@@ -23,6 +23,13 @@ pub fn resolve(text: &str) -> Result<String> {
     Ok(out)
 }
 
+/// Whether the text is exactly one reference.
+#[must_use]
+pub fn is_reference(text: &str) -> bool {
+    let inside = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+    inside.is_some_and(|inside| !inside.contains(['{', '}', '$']))
+}
+
 fn look_up(reference: &str) -> Result<String> {
     let refuse = |why: String| Error::new(ErrorKind::Config, why);
     match reference.split_once(':') {

@@ -165,8 +165,8 @@ mod tests {
         assert!(matches!(read("jsonl", path()), Ok(SinkConfig::Jsonl(_))));
         let url = toml::toml! { url = "${env:ORDERS_DB}" };
         assert!(matches!(read("postgres", url), Ok(SinkConfig::Postgres(_))));
-        let error = read("kafka", path()).unwrap_err().to_string();
-        assert!(error.contains("use jsonl, lake, postgres or toy"), "{error}");
+        let error = read("pigeon", path()).unwrap_err().to_string();
+        assert!(error.contains("use jsonl, kafka, lake, postgres or toy"), "{error}");
     }
 
     #[test]

@@ -13,10 +13,16 @@ mod config;
 pub(crate) mod contract;
 #[cfg(feature = "jsonl")]
 mod jsonl;
+#[cfg(feature = "kafka")]
+mod kafka;
 #[cfg(feature = "lake")]
 mod lake;
+#[cfg(any(feature = "jsonl", feature = "kafka"))]
+mod line;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(test)]
+mod test_kit;
 #[cfg(test)]
 mod toy;
 

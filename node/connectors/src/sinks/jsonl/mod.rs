@@ -8,7 +8,6 @@
 
 mod fence;
 mod files;
-mod line;
 
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,10 +19,10 @@ use tidegate_proto::v1::Check;
 use tonic::async_trait;
 
 use self::files::{Files, explain};
-use self::line::LineWriter;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
+use crate::sinks::line::LineWriter;
 use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
 
 /// What errors call the target.
@@ -169,7 +168,8 @@ impl Unit for JsonlUnit {
             if lines.first == 0 {
                 lines.first = place.sequence;
             }
-            writer.write(index, &mut lines.text)?;
+            writer.write_object(index, None, &mut lines.text)?;
+            lines.text.push(b'\n');
         }
         Ok(())
     }

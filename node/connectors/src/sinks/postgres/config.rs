@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::names;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::tls::TlsSettings;
-use crate::kit::{Secret, resolve};
+use crate::kit::{Secret, is_reference, resolve};
 
 /// What errors call the settings.
 pub(super) const SECTION: &str = "[[sink]] of kind \"postgres\"";
@@ -347,12 +347,6 @@ impl PostgresConfig {
     pub(super) fn connect_timeout(&self) -> Duration {
         Duration::from_millis(self.connect_timeout_ms)
     }
-}
-
-/// Whether the text is exactly one reference.
-fn is_reference(text: &str) -> bool {
-    let inside = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
-    inside.is_some_and(|inside| !inside.contains(['{', '}', '$']))
 }
 
 pub(super) fn refuse(why: &str) -> Error {

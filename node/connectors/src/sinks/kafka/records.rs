@@ -1,0 +1,220 @@
+//! Changes as records: key, value and headers.
+
+use std::io::Write as _;
+
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::BaseRecord;
+use tidegate_proto::Key;
+use tidegate_proto::v1::{Change, Operation};
+use time::OffsetDateTime;
+
+use super::config::{KafkaConfig, OnTooLarge, ValueFormat};
+use super::names::COLLECTION;
+use super::topics::Topic;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kit::{operation_name, path_part};
+use crate::sinks::line::{LineWriter, push_number, push_string};
+use crate::sinks::{ChangeId, SinkBatch, SinkShard};
+
+/// At least what headers, except for the shard's name, and Kafka's framing add to key and value.
+const OVERHEAD_BYTES: usize = 512;
+/// About what the library allocates for a record, beside its copy of key and value.
+const LIBRARY_BYTES: usize = 600;
+
+/// The records of one unit, in order.
+pub(super) struct Records {
+    shard: String,
+    format: ValueFormat,
+    /// With their collections, and sorted by them.
+    topics: Vec<(String, Topic)>,
+    /// One for each batch, so that no buffer grows large.
+    chunks: Vec<Chunk>,
+}
+
+struct Chunk {
+    /// Keys and values, one after the other.
+    bytes: Vec<u8>,
+    records: Vec<Record>,
+}
+
+#[derive(Clone, Copy)]
+struct Record {
+    /// An index into [`Records::topics`].
+    topic: usize,
+    /// Where key and value begin in [`Chunk::bytes`], and where the value ends. A tombstone has an
+    /// empty one.
+    key: usize,
+    value: usize,
+    end: usize,
+    operation: &'static str,
+    id: ChangeId,
+    /// 0 if unknown.
+    committed_ms: i64,
+}
+
+impl Records {
+    /// `topics` has the collections of all changes, in order. Marks of gaps are left out.
+    pub(super) fn encode(
+        config: &KafkaConfig,
+        shard: &SinkShard,
+        topics: Vec<(String, Topic)>,
+        batches: Vec<SinkBatch>,
+    ) -> Result<Self> {
+        let source = [&shard.export, &shard.uid, &shard.shard].map(|it| path_part(it)).join("/");
+        let (mut chunks, mut buffer) = (Vec::new(), Vec::new());
+        for batch in batches {
+            let (lines, source) = (LineWriter::new(shard, &batch)?, source.as_str());
+            let encoder = Encoder { config, shard, source, topics: &topics, batch: &batch, lines };
+            chunks.push(encoder.chunk(&mut buffer)?);
+        }
+        Ok(Self { shard: shard.shard.clone(), format: config.value, topics, chunks })
+    }
+
+    /// The names of the topics that they go to.
+    pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
+        self.topics.iter().map(|(_, topic)| topic.name.as_str())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = BaseRecord<'_, [u8], [u8]>> {
+        self.chunks.iter().flat_map(move |Chunk { bytes, records }| {
+            records.iter().map(move |record| BaseRecord {
+                key: Some(&bytes[record.key..record.value]),
+                payload: Some(&bytes[record.value..record.end]).filter(|value| !value.is_empty()),
+                headers: Some(self.headers(record)),
+                ..BaseRecord::to(&self.topics[record.topic].1.name)
+            })
+        })
+    }
+
+    /// With the copy that the library holds during a commit.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let size = |chunk: &Chunk| 2 * chunk.bytes.len() + chunk.records.len() * LIBRARY_BYTES;
+        self.chunks.iter().map(size).sum::<usize>() as u64
+    }
+
+    fn headers(&self, record: &Record) -> OwnedHeaders {
+        let mut buffers = [itoa::Buffer::new(); 3];
+        let [sequence, part, time] = &mut buffers;
+        let is_event = self.format == ValueFormat::CloudEvents && record.end > record.value;
+        let Record { id, committed_ms, .. } = *record;
+        let all = [
+            ("tidegate.operation", Some(record.operation)),
+            ("tidegate.shard", Some(self.shard.as_str())),
+            ("tidegate.sequence", Some(sequence.format(id.sequence))),
+            ("tidegate.part", (id.part > 0).then(|| part.format(id.part))),
+            ("tidegate.committed_ms", (committed_ms != 0).then(|| time.format(committed_ms))),
+            ("content-type", is_event.then_some("application/cloudevents+json")),
+        ];
+        let set = all.into_iter().filter(|(_, value)| value.is_some());
+        set.fold(OwnedHeaders::new(), |headers, (key, value)| headers.insert(Header { key, value }))
+    }
+}
+
+/// Encodes the changes of one batch.
+struct Encoder<'a> {
+    config: &'a KafkaConfig,
+    shard: &'a SinkShard,
+    /// The shard, as a path in a URI.
+    source: &'a str,
+    topics: &'a [(String, Topic)],
+    batch: &'a SinkBatch,
+    lines: LineWriter<'a>,
+}
+
+impl Encoder<'_> {
+    fn chunk(&self, buffer: &mut Vec<u8>) -> Result<Chunk> {
+        buffer.clear();
+        let changes = &self.batch.batch.changes;
+        let shares_topic = !self.config.topic.contains(COLLECTION);
+        let mut records = Vec::with_capacity(changes.len());
+        for (index, change) in changes.iter().enumerate() {
+            if change.operation() == Operation::Gap {
+                continue;
+            }
+            let record = self.record(index, shares_topic, buffer)?;
+            records.push(record);
+            if change.operation() == Operation::Delete && self.config.tombstones {
+                records.push(Record { end: record.value, ..record });
+            }
+        }
+        Ok(Chunk { bytes: buffer.clone(), records })
+    }
+
+    fn record(&self, index: usize, shares_topic: bool, out: &mut Vec<u8>) -> Result<Record> {
+        let (change, id) = (&self.batch.batch.changes[index], self.batch.place(index));
+        let collection = self.batch.batch.collection(change)?;
+        let topic = self.topics.partition_point(|(other, _)| other.as_str() < collection);
+        let key = out.len();
+        write_key(change, shares_topic.then_some(collection), out)?;
+        let value = out.len();
+        self.value(index, None, out)?;
+        let bytes = out.len() - key + self.shard.shard.len() + OVERHEAD_BYTES;
+        if bytes > self.topics[topic].1.message_bytes {
+            if self.config.on_too_large == OnTooLarge::Stop {
+                return Err(too_large(id, bytes, &self.topics[topic].1));
+            }
+            tracing::warn!(sequence = id.sequence, bytes, "too large for Kafka; writing a note");
+            out.truncate(value);
+            self.value(index, Some(bytes), out)?;
+        }
+        let (operation, committed_ms) = (operation_name(change.operation())?, change.committed_ms);
+        Ok(Record { topic, key, value, end: out.len(), operation, id, committed_ms })
+    }
+
+    /// With `too_large`, that size takes the place of the documents.
+    fn value(&self, index: usize, too_large: Option<usize>, out: &mut Vec<u8>) -> Result<()> {
+        if self.config.value == ValueFormat::Json {
+            return self.lines.write_object(index, too_large, out);
+        }
+        let (change, id) = (&self.batch.batch.changes[index], self.batch.place(index));
+        out.extend_from_slice(br#"{"specversion":"1.0","id":""#);
+        push_number(id.sequence, out);
+        if id.part > 0 {
+            out.push(b'.');
+            push_number(id.part, out);
+        }
+        let operation = operation_name(change.operation())?;
+        let parts = [r#"","source":"/tidegate/"#, self.source, r#"","type":"tidegate."#, operation];
+        for part in parts {
+            out.extend_from_slice(part.as_bytes());
+        }
+        out.push(b'"');
+        let known = Some(change.committed_ms).filter(|ms| *ms != 0);
+        write_time(known.unwrap_or(self.batch.batch.captured_ms), out);
+        out.extend_from_slice(br#","datacontenttype":"application/json","data":"#);
+        self.lines.write_object(index, too_large, out)?;
+        out.push(b'}');
+        Ok(())
+    }
+}
+
+/// In a topic that collections share, a key alone would not name a document.
+fn write_key(change: &Change, collection: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
+    if let Some(collection) = collection {
+        out.extend_from_slice(br#"{"collection":"#);
+        push_string(collection, out);
+        out.extend_from_slice(br#","key":"#);
+    }
+    let written = Key::from_bytes(change.key.clone()).write_json(out);
+    written.map_err(|_| Error::new(ErrorKind::Corrupt, "a key does not decode"))?;
+    out.extend(collection.map(|_| b'}'));
+    Ok(())
+}
+
+/// The attribute `time`, unless RFC 3339 cannot express it.
+fn write_time(ms: i64, out: &mut Vec<u8>) {
+    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).ok();
+    let Some(at) = at.filter(|at| (0..=9999).contains(&at.year())) else { return };
+    let (date, (hour, minute, second, milli)) = (at.date(), at.to_hms_milli());
+    // Writing to memory cannot fail.
+    drop(write!(out, r#","time":"{date}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z""#));
+}
+
+fn too_large(id: ChangeId, bytes: usize, Topic { name, message_bytes }: &Topic) -> Error {
+    let why = format!(
+        "the change with sequence {} needs {bytes} bytes, and the topic {name} takes \
+         {message_bytes}; raise its max.message.bytes, or set on-too-large = \"note\"",
+        id.sequence
+    );
+    Error::new(ErrorKind::Rejected, why)
+}

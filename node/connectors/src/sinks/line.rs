@@ -1,0 +1,101 @@
+//! A change as one line of JSON, the same in every sink that writes it whole.
+
+use tidegate_proto::document::Part;
+use tidegate_proto::{Documents, Key, Told};
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::kit::operation_name;
+use crate::sinks::{ChangeId, SinkBatch, SinkShard};
+
+/// Writes the changes of one batch.
+pub(super) struct LineWriter<'a> {
+    batch: &'a SinkBatch,
+    documents: Documents<'a>,
+    /// The beginning of every line.
+    head: Vec<u8>,
+}
+
+impl<'a> LineWriter<'a> {
+    pub(super) fn new(shard: &SinkShard, batch: &'a SinkBatch) -> Result<Self> {
+        let mut head = br#"{"export":"#.to_vec();
+        push_string(&shard.export, &mut head);
+        push_string(&shard.shard, field("shard", &mut head));
+        push_number(batch.epoch.0, field("epoch", &mut head));
+        Ok(Self { batch, documents: batch.batch.documents()?, head })
+    }
+
+    /// Appends the change at `index` to `out`, without a line end. With `too_large`, that number of
+    /// bytes takes the place of its documents.
+    pub(super) fn write_object(
+        &self,
+        index: usize,
+        too_large: Option<usize>,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        let (decoded, change) = (&self.batch.batch, &self.batch.batch.changes[index]);
+        let ChangeId { sequence, part } = self.batch.place(index);
+        out.extend_from_slice(&self.head);
+        push_number(sequence, field("sequence", out));
+        if part > 0 {
+            push_number(part, field("part", out));
+        }
+        push_string(operation_name(change.operation())?, field("operation", out));
+        push_string(decoded.collection(change)?, field("collection", out));
+        let key = Key::from_bytes(change.key.clone());
+        key.write_json(field("key", out)).map_err(|_| corrupt("a key"))?;
+        if let Some(bytes) = too_large {
+            push_number(bytes, field("too_large", out));
+        } else {
+            push_document(self.documents.after(change)?, field("document", out))?;
+            push_document(self.documents.before(change)?, field("before", out))?;
+        }
+        let told = Told::of(change);
+        match told.word() {
+            Some(word) => push_string(word, field("novelty", out)),
+            None => field("novelty", out).extend_from_slice(b"null"),
+        }
+        push_unless_zero(told.previous.0.cast_signed(), field("previous", out));
+        push_unless_zero(change.committed_ms, field("committed_ms", out));
+        push_number(decoded.captured_ms, field("captured_ms", out));
+        push_number(self.batch.clock(index), field("clock", out));
+        out.push(b'}');
+        Ok(())
+    }
+}
+
+pub(super) fn push_number(number: impl itoa::Integer, out: &mut Vec<u8>) {
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
+pub(super) fn push_string(text: &str, out: &mut Vec<u8>) {
+    // Writing a string to memory cannot fail.
+    drop(serde_json::to_writer(out, text));
+}
+
+/// Begins a field that is not the first.
+#[inline]
+fn field<'a>(name: &str, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":");
+    out
+}
+
+fn push_unless_zero(number: i64, out: &mut Vec<u8>) {
+    match number {
+        0 => out.extend_from_slice(b"null"),
+        _ => push_number(number, out),
+    }
+}
+
+fn push_document(document: Option<Part<'_>>, out: &mut Vec<u8>) -> Result<()> {
+    let Some(document) = document else {
+        out.extend_from_slice(b"null");
+        return Ok(());
+    };
+    document.write_json(out).map_err(|error| corrupt("a document").because(error))
+}
+
+fn corrupt(what: &str) -> Error {
+    Error::new(ErrorKind::Corrupt, format!("{what} does not decode as JSON"))
+}
