@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tidegate_connectors::sources::datagen::DatagenConfig;
 
-use crate::world::World;
+use crate::world::{Broker, World};
 
 /// The export of generated changes, and how many shards it has.
 pub(super) const GENERATED: &str = "generated";
@@ -43,7 +43,8 @@ pub(super) fn exports_of(world: &World) -> Vec<&'static str> {
 /// The names of the sinks of each export.
 pub(super) fn sinks_of(world: &World) -> Vec<&'static str> {
     let always = ["lake", "jsonl"].into_iter();
-    always.chain(world.database.is_some().then_some("postgres")).collect()
+    let database = world.database.is_some().then_some("postgres");
+    always.chain(database).chain(world.broker.is_some().then_some("kafka")).collect()
 }
 
 pub(super) fn sinks(world: &World, export: &str) -> String {
@@ -52,6 +53,7 @@ pub(super) fn sinks(world: &World, export: &str) -> String {
         let keys = match (*name, &world.database) {
             ("lake", _) => format!("delay-ms = 2000\n{}", world.bucket.table("faults")),
             ("postgres", Some(database)) => database.table(),
+            ("kafka", _) => Broker::table(),
             _ => format!("path = \"{}\"\n", folder.display()),
         };
         format!("[[sink]]\nname = \"{name}\"\nkind = \"{name}\"\n{keys}")

@@ -159,6 +159,7 @@ impl Kind {
             (disks, Extra::Disks),
             (any(&[Self::F31, Self::F34, Self::F37]), Extra::Database),
             (any(&[Self::F37]), Extra::Volume),
+            (any(&[Self::F37]), Extra::Broker),
         ];
         let parts = parts.into_iter().filter_map(|(needed, part)| needed.then_some(part));
         Extras { parts: parts.collect(), settings: settings.to_owned(), secured: false }

@@ -28,7 +28,9 @@ struct Setting {
     measured: String,
     nodes: usize,
     rate: u32,
-    database: bool,
+    /// Beside lake and files, in words.
+    #[serde(default)]
+    sinks: String,
     #[serde(default)]
     table: bool,
 }
@@ -37,11 +39,14 @@ impl Run {
     /// `measured` is the date and the commit.
     #[must_use]
     pub fn new(plan: &Plan, done: Done, measured: &str) -> Self {
+        let sinks =
+            [(Extra::Database, ", to a table in PostgreSQL"), (Extra::Broker, ", to Kafka")];
+        let sinks = sinks.into_iter().filter(|(part, _)| plan.arena.extras.has(*part));
         let setting = Setting {
             measured: measured.to_owned(),
             nodes: plan.arena.nodes,
             rate: plan.arena.rate,
-            database: plan.arena.extras.has(Extra::Database),
+            sinks: sinks.map(|(_, words)| words).collect(),
             table: plan.arena.extras.has(Extra::Table),
         };
         let minutes = plan.length.as_secs_f64() / 60.0;
@@ -89,11 +94,7 @@ impl Runs {
 
     fn head(&self) -> String {
         let Some(Run { setting, .. }) = self.0.first() else { return String::new() };
-        let Setting { measured, nodes, rate, database, table } = setting;
-        let (tables, places) = match database {
-            true => (", to a table in PostgreSQL", "in the table, in the lake"),
-            false => ("", "in the lake"),
-        };
+        let Setting { measured, nodes, rate, sinks, table } = setting;
         let run = |run: &Run| {
             format!("- `make faults SEED={} MINUTES={} RATE={rate}`\n", run.seed, run.minutes)
         };
@@ -114,10 +115,10 @@ impl Runs {
         format!(
             "Measured {measured}, with the `FAULTS` of the table:\n\n{runs}\n\
              {nodes} nodes, each in its own network; six generated shards of {rate} changes a\n\
-             second each, {sources}; each goes to a lake on S3, to jsonl files{tables} and to a\n\
+             second each, {sources}; each goes to a lake on S3, to jsonl files{sinks} and to a\n\
              subscriber. {count} faults, all of them shown to have happened. Nothing was lost:\n\
              {generated} generated changes{items} and {bank} of the bank arrived once and in order at the\n\
-             subscriber, {places} and in the files, as they were written. The largest\n\
+             subscriber and in every sink, as they were written. The largest\n\
              node used {memory} MiB. Certificates were renewed every 10 s; nodes took up new ones {renewals} times.\n\n\
              A stall is the longest time without a change of a shard, from the start of the fault until the\n\
              cluster had recovered. \"After its end\" is the time from the end of the fault until the next\n\
@@ -167,7 +168,7 @@ mod tests {
             renewals: 0,
         };
         let measured = measured.to_owned();
-        let setting = Setting { measured, nodes: 3, rate: 1, database: false, table: false };
+        let setting = Setting { measured, nodes: 3, rate: 1, sinks: String::new(), table: false };
         Run { seed, minutes: 1.0, setting, done }
     }
 

@@ -45,7 +45,8 @@ pub struct Round {
 pub struct Done {
     /// Its faults, in order.
     pub rounds: Vec<Round>,
-    /// What happened, one line for each.
+    /// What happened, one line for each. Not stored: it names folders of the machine.
+    #[serde(skip)]
     pub history: Vec<String>,
     /// How much was compared at the sinks.
     pub verdict: Verdict,

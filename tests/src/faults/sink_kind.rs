@@ -10,6 +10,7 @@ use tonic::async_trait;
 use super::exports::{exports_of, sinks_of};
 use super::{Arena, Fault};
 use crate::Outcome;
+use crate::kafka::Kafka;
 use crate::world::{Database, ProxyMode, Volume, World};
 
 /// How long the lag of the others is measured before the fault.
@@ -43,10 +44,12 @@ pub(super) struct SinkKindOutage {
 }
 
 impl SinkKindOutage {
-    /// One of the nine combinations, chosen by `pick`.
+    /// One of the combinations, chosen by `pick`.
     pub(super) fn new(pick: usize, duration: Duration) -> Self {
-        let sink = ["lake", "postgres", "jsonl"][pick % 3];
-        let failure = [Failure::Refuses, Failure::Hangs, Failure::IsGone][pick / 3 % 3];
+        let sink = ["lake", "postgres", "jsonl", "kafka"][pick % 4];
+        // The broker has no rights that could be withdrawn.
+        let failures = if sink == "kafka" { 2 } else { 3 };
+        let failure = [Failure::Hangs, Failure::IsGone, Failure::Refuses][pick / 4 % failures];
         let (late_seconds, missed, caught_up) = ([0.0; 2], 0, Duration::ZERO);
         Self { sink, failure, duration, late_seconds, missed, caught_up }
     }
@@ -151,6 +154,10 @@ fn database(world: &mut World) -> Outcome<&mut Database> {
     world.database.as_mut().ok_or_else(|| "this world has no database".into())
 }
 
+fn broker(world: &mut World) -> Outcome<&mut Kafka> {
+    Ok(&mut world.broker.as_mut().ok_or("this world has no broker")?.server)
+}
+
 fn volume(world: &World) -> Outcome<&Volume> {
     world.volume.as_ref().ok_or_else(|| "this world has no volume".into())
 }
@@ -165,6 +172,8 @@ fn fail(world: &mut World, sink: &str, failure: Failure) -> Outcome<()> {
         }
         ("postgres", Failure::Hangs) => database(world)?.server.signal("STOP"),
         ("postgres", Failure::IsGone) => database(world)?.server.stop(),
+        ("kafka", Failure::Hangs) => broker(world)?.signal("STOP"),
+        ("kafka", _) => broker(world)?.kill(),
         (_, Failure::Refuses) => volume(world)?.make_read_only()?,
         (_, Failure::Hangs) => volume(world)?.freeze()?,
         (_, Failure::IsGone) => volume(world)?.unmount()?,
@@ -178,6 +187,8 @@ async fn repair(world: &mut World, sink: &str, failure: Failure) -> Outcome<()> 
         ("postgres", Failure::Refuses) => alter(world, "DROP CONSTRAINT nothing")?,
         ("postgres", Failure::Hangs) => database(world)?.server.signal("CONT"),
         ("postgres", Failure::IsGone) => database(world)?.server.resume().await,
+        ("kafka", Failure::Hangs) => broker(world)?.signal("CONT"),
+        ("kafka", _) => broker(world)?.resume().await,
         (_, Failure::Refuses) => volume(world)?.make_writable()?,
         (_, Failure::Hangs) => volume(world)?.thaw()?,
         (_, Failure::IsGone) => volume(world)?.mount()?,

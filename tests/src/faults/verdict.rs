@@ -19,9 +19,9 @@ use crate::feed::Received;
 use crate::lake::latest;
 use crate::oracle::{
     Generated, Items, JsonChange, Ledger, Totals, Versions, bank_in_lake, generated_in_lake,
-    items_in_lake, jsonl, table, table_checkpoints,
+    items_in_lake, jsonl, table, table_checkpoints, topic,
 };
-use crate::world::Database;
+use crate::world::{Broker, Database};
 
 /// How much was compared.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -48,6 +48,7 @@ struct FinalState {
     lake: PathBuf,
     jsonl: PathBuf,
     database: Option<Database>,
+    broker: Option<Broker>,
     /// By sink and shard, the sequence that it must have reached.
     wanted: BTreeMap<&'static str, BTreeMap<String, u64>>,
 }
@@ -99,9 +100,11 @@ pub(super) async fn judge(mut arena: Arena) -> Outcome<Verdict> {
     }
     let copied = tempfile::tempdir()?;
     let lake = world.bucket.copy(copied.path(), "faults").await?;
-    let (jsonl, database) = (jsonl_folder(&world), world.database.take());
+    let (jsonl, database, broker) =
+        (jsonl_folder(&world), world.database.take(), world.broker.take());
     let (generated, bank) = (generated.finish()?, bank.finish()?);
-    let state = FinalState { generated, bank, accounts, items, lake, jsonl, database, wanted };
+    let state =
+        FinalState { generated, bank, accounts, items, lake, jsonl, database, broker, wanted };
     let verdict = tokio::task::spawn_blocking(move || state.judge()).await?;
     drop(world);
     verdict
@@ -168,6 +171,11 @@ impl FinalState {
         if let Some(database) = &self.database {
             self.sink("postgres", &|export, restarts_at, each| {
                 table(&database.server, export, restarts_at, each)
+            })?;
+        }
+        if let Some(broker) = &self.broker {
+            self.sink("kafka", &|export, restarts_at, each| {
+                topic(&broker.server, export, restarts_at, each)
             })?;
         }
         Ok(Verdict {

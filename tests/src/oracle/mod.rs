@@ -14,5 +14,6 @@ pub use items::{Items, Scribe, Versions};
 pub use memory::Memory;
 pub use sinks::{
     JsonChange, bank_in_lake, generated_in_lake, items_in_lake, jsonl, table, table_checkpoints,
+    topic,
 };
 pub use watch::{Checkpoints, ClusterView, Watch};

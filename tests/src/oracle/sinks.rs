@@ -12,6 +12,7 @@ use super::bank::{Account, Totals};
 use super::generated::Generated;
 use super::items::Versions;
 use crate::Outcome;
+use crate::kafka::Kafka;
 use crate::lake::{latest, select};
 use crate::postgres::Postgres;
 
@@ -115,6 +116,33 @@ pub fn table(
         last.insert(shard.to_owned(), expected);
     }
     Ok(last)
+}
+
+/// Like [`jsonl`], for what a consumer of committed records sees in a topic of one partition.
+///
+/// # Errors
+///
+/// See [`jsonl`].
+pub fn topic(
+    broker: &Kafka,
+    name: &str,
+    restarts_at: impl Fn(&str, u64) -> bool,
+    mut each: impl FnMut(&JsonChange) -> Outcome<()>,
+) -> Outcome<BTreeMap<String, u64>> {
+    let (mut last, mut outcome) = (BTreeMap::<String, Position>::new(), Ok(()));
+    let mut take = |value: &str| {
+        let change = parse(value)?;
+        let (at, shard) = (last.entry(change.shard.clone()).or_default(), &change.shard);
+        let next = change.follows(*at, restarts_at(shard, change.sequence));
+        *at = next.map_err(|why| format!("topic {name}: {shard}: {why}"))?;
+        each(&change)
+    };
+    broker.consume(name, |record| {
+        if let Some(value) = record.value.filter(|_| outcome.is_ok()) {
+            outcome = take(&value);
+        }
+    });
+    outcome.map(|()| last.into_iter().map(|(shard, at)| (shard, at.sequence)).collect())
 }
 
 /// How far the checkpoints of the postgres sink are, by shard of an export.

@@ -11,6 +11,7 @@
 //! The harness has to run in a network where it disturbs nobody: see [`is_isolated`] and
 //! [`run_isolated`].
 
+mod broker;
 mod bucket;
 mod commits;
 mod database;
@@ -28,6 +29,9 @@ mod volume;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
+
+pub use broker::Broker;
 pub use bucket::Bucket;
 pub use commits::{CommitCounts, CommitProxy};
 pub use database::Database;
@@ -53,7 +57,7 @@ use crate::setup::Setup;
 pub const HARNESS: Host = Host(0);
 /// The host of the document store and the DynamoDB table.
 pub const SOURCE: Host = Host(100);
-/// The host of the bucket and the database.
+/// The host of the bucket, the database and the broker.
 pub const SINK: Host = Host(101);
 /// Ports, the same on every node.
 const PORT: u16 = 7400;
@@ -79,6 +83,8 @@ pub enum Extra {
     Disks,
     /// There is a PostgreSQL database beside the bucket.
     Database,
+    /// There is a Kafka broker beside the bucket.
+    Broker,
     /// There is a DynamoDB table beside the document store.
     Table,
     /// There is a file system for sinks that write files.
@@ -104,6 +110,8 @@ pub struct World {
     pub bucket: Bucket,
     /// The database, if there is one.
     pub database: Option<Database>,
+    /// The broker, if there is one.
+    pub broker: Option<Broker>,
     /// The table, if there is one.
     pub table: Option<Table>,
     /// Where sinks write files, if not beside the nodes' logs.
@@ -184,10 +192,9 @@ impl World {
             false => Vec::new(),
         };
         let bucket = Bucket::start().await?;
-        let database = match extras.has(Extra::Database) {
-            true => Some(Database::start().await?),
-            false => None,
-        };
+        let database = OptionFuture::from(extras.has(Extra::Database).then(Database::start));
+        let database = database.await.transpose()?;
+        let broker = OptionFuture::from(extras.has(Extra::Broker).then(Broker::start)).await;
         let table = match extras.has(Extra::Table) {
             true => {
                 let address = format!("{}:{TABLE_PORT}", SOURCE.address());
@@ -203,6 +210,7 @@ impl World {
             documents,
             bucket,
             database,
+            broker,
             table,
             volume: extras.has(Extra::Volume).then(|| Volume::create(folder.path())).transpose()?,
             wires,
