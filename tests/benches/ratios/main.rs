@@ -25,8 +25,10 @@ use crate::bench::{Bench, Outcome};
 use crate::report::Report;
 
 /// All rows, in the order in which they run.
-const ROWS: [&str; 14] =
-    ["SPOOL", "P1", "P2", "P3", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "TLS", "COST"];
+const ROWS: [&str; 15] = [
+    "SPOOL", "P1", "P2", "P3", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "TLS",
+    "COST",
+];
 
 /// Compares Tidegate with the bare parts it is made of.
 #[derive(Debug, Parser)]
@@ -131,6 +133,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
         "P10" => rows::size::run(bench).await,
         "P11" => rows::memory::run(bench).await,
         "P12" => rows::postgres::run(bench).await,
+        "P13" => rows::kafka::run(bench).await,
         "TLS" => rows::tls::run(bench).await,
         "COST" => rows::cost::run(bench).await,
         other => Err(format!("there is no row {other}").into()),
