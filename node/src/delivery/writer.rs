@@ -270,7 +270,9 @@ impl Writer {
                 biased;
                 () = stopped(stop) => break,
                 delivered = self.delivery.next() => self.report(delivered).await?,
-                () = until(due) => self.delivery.close(),
+                // Batches that are here already need no waiting for. With a unit for each, a sink with a
+                // short delay and slow commits would never catch up.
+                () = until(due), if !fits => self.delivery.close(),
                 () = until(slow) => self.probe(),
                 () = memory.wait_for(needs), if has_next && !fits => {}
                 () = ready(()), if fits => {
