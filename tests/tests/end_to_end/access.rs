@@ -144,6 +144,9 @@ async fn a_cluster_becomes_encrypted_by_a_rolling_restart() {
         (&false.into(), false)
     );
     run_ok(&cluster, &["access", "require", "--yes"]);
+    cluster
+        .until("the node has applied that", |_| !anonymous.run(&["status"]).status.success())
+        .await;
     anonymous.is_refused(&["status"], "needs to know who calls");
     assert!(cluster.gaps("orders").is_empty());
 }
