@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$HOME/.cache/tidegate/target}"
 
-PARSERS=(commands dump frame token invitation manifest import)
+PARSERS=(commands dump frame token invitation manifest import bson)
 MEMORY_MB="${MEMORY_MB:-1024}"
 # Longer input finds little that short input does not.
 INPUT_BYTES_MAX=65536

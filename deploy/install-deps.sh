@@ -6,11 +6,11 @@ set -euo pipefail
 CACHE="${TIDEGATE_CACHE:-$HOME/.cache/tidegate}"
 SIMULATOR="amplify-dynamodb-simulator@2.9.30"
 KAFKA=4.4.0
+DEBEZIUM=3.6.1.Final
 # py-rattler installs packages from conda-forge.
 PYTHON_PACKAGES=("duckdb==2.0.0" "moto[server]==5.2.5" "py-rattler==0.28.0")
-# Versions that Debian 12 does not have, in addition to its Redis 7. Valkey and Redis use the same
-# file names, so each has a folder of its own.
-SERVERS=("redis-server=6.2.6" "valkey-server=9.1.0")
+# What Debian 12 does not have, in addition to its Redis 7. Each has a folder of its own.
+SERVERS=("redis-server=6.2.6" "valkey-server=9.1.0" "mongodb=8.0.23" "mongodb=7.0.34" "mongodb=5.0.3")
 
 die() {
   echo "install-deps.sh: $*" >&2
@@ -28,7 +28,7 @@ missing_packages() {
   [[ -e /usr/include/openssl/ssl.h ]] || echo libssl-dev
   command -v mvn >/dev/null || echo maven
   command -v curl >/dev/null || echo curl
-  command -v java >/dev/null || echo openjdk-17-jre-headless
+  command -v javac >/dev/null || echo openjdk-17-jdk-headless
   command -v python3 >/dev/null || echo python3
   python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
   [[ -e /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1 ]] || echo faketime
@@ -87,26 +87,27 @@ install_dynamodb_local() {
   rm -rf "$work"
 }
 
-# The Kafka broker with its libraries, for the tests.
-install_kafka() {
-  local target="$CACHE/servers/kafka=$KAFKA" work
+# A Java program with its libraries, for the tests: NAME VERSION GROUP ARTIFACT...
+install_jars() {
+  local name=$1 version=$2 group=$3 target="$CACHE/servers/$1=$2" work
+  shift 3
   [[ ! -e "$target" ]] || return 0
-  echo "fetching Kafka $KAFKA (43 MB)"
+  echo "fetching $name $version"
   mkdir -p "$CACHE/servers"
-  work="$(mktemp -d "$CACHE/.kafka.XXXXXX")"
+  work="$(mktemp -d "$CACHE/.$name.XXXXXX")"
   artifact() { printf '<groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version>' "$@"; }
   cat >"$work/pom.xml" <<END
 <project>
   <modelVersion>4.0.0</modelVersion>
-  $(artifact tidegate broker 1)
+  $(artifact tidegate "$name" 1)
   <dependencies>
-    <dependency>$(artifact org.apache.kafka kafka_2.13 "$KAFKA")</dependency>
+    $(for each; do echo "<dependency>$(artifact "$group" "$each" "$version")</dependency>"; done)
     <dependency>$(artifact org.slf4j slf4j-simple 1.7.36)</dependency>
   </dependencies>
 </project>
 END
   mvn --batch-mode --quiet --file "$work" dependency:copy-dependencies -DincludeScope=runtime ||
-    die "cannot fetch Kafka $KAFKA; is Maven Central reachable?"
+    die "cannot fetch $name $version; is Maven Central reachable?"
   mv "$work/target/dependency" "$target"
   rm -rf "$work"
 }
@@ -157,6 +158,7 @@ END
 install_packages
 check_rust
 install_dynamodb_local
-install_kafka
+install_jars kafka "$KAFKA" org.apache.kafka kafka_2.13
+install_jars debezium "$DEBEZIUM" io.debezium debezium-embedded debezium-connector-mongodb
 install_python_packages
 install_servers

@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
+        .boxed(".tidegate.v1.Change.details")
         .codec_path("crate::wire::ReservingCodec")
         .type_attribute(".tidegate.v1.ShardId", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)?;

@@ -24,6 +24,10 @@ pub(crate) struct GapView {
     pub(crate) at_ms: i64,
     /// The round that will repair it; 0 for none.
     pub(crate) round: u32,
+    /// The only collection that it concerns; else empty.
+    pub(crate) collection: String,
+    /// That is read again once no other snapshot is under way.
+    pub(crate) queued: bool,
     /// How it was repaired; empty while it is open.
     pub(crate) repair: String,
     /// How the source is repairing it by itself; moves to `repair` once that is done.
@@ -58,6 +62,8 @@ impl GapView {
             upto: gap.upto,
             at_ms: gap.at_ms,
             round: gap.round,
+            collection: gap.collection.clone(),
+            queued: gap.queued,
             repair: gap.repair.clone(),
             awaits: gap.awaits.clone(),
             from: positions::text(from),

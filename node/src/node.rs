@@ -11,8 +11,8 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::memory::Memory;
 use tidegate_proto::v1::admin_server::AdminServer;
-use tidegate_proto::v1::exchange_server::ExchangeServer;
-use tidegate_proto::v1::feed_server::FeedServer;
+use tidegate_proto::v1::exchange_server::Exchange as _;
+use tidegate_proto::v1::feed_server::{Feed as _, FeedServer};
 use tidegate_proto::v1::raft_server::RaftServer;
 use tidegate_proto::v1::{Export, Shard, ShardId};
 use tidegate_raft_store::State;
@@ -179,11 +179,15 @@ async fn services(
     let feed = FeedService::new(control.clone(), exchange, config.limits.feeds, work.clone());
     let admin = AdminService::new(control.clone(), config.data.clone(), Arc::clone(spool));
     let admin = admin.with_access(access.clone());
-    extra
+    let fetch = move |request| async move { batches.fetch(request).await };
+    let subscribe = move |request| async move { feed.subscribe(request).await };
+    let routes = extra
         .unwrap_or_default()
+        .into_axum_router()
+        .route("/tidegate.v1.Exchange/Fetch", server::batches::route(bytes, fetch))
+        .route("/tidegate.v1.Feed/Subscribe", server::batches::route(bytes, subscribe));
+    Routes::from(routes)
         .add_service(raft)
-        .add_service(ExchangeServer::new(batches).max_encoding_message_size(bytes))
-        .add_service(FeedServer::new(feed).max_encoding_message_size(bytes))
         .add_service(AdminServer::new(admin))
         .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }

@@ -99,9 +99,9 @@ const CLUSTER: &str = "of the whole cluster, reported by every node: take the ma
 /// Starts logging to standard error, filtered by `RUST_LOG` or at level info.
 pub fn start_logging() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| {
-        // openraft logs every lost heartbeat as an error; we log what matters of it
-        // ourselves. Spans of ractor repeat ours.
-        EnvFilter::new("info,openraft=off,ractor=warn,h2=warn,hyper=warn,tower=warn")
+        // openraft logs every lost heartbeat as an error, and rustls every failed handshake; we log
+        // what matters of these ourselves. Spans of ractor repeat ours.
+        EnvFilter::new("info,openraft=off,rustls=off,ractor=warn,h2=warn,hyper=warn,tower=warn")
     });
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::document::content_hash;
 use crate::frame::{Codec, Frame};
 use crate::ids::{Epoch, Sequence};
-use crate::v1::{Change, ChangeBatch, Novelty, Operation, Progress, Rewound};
+use crate::v1::{Change, ChangeBatch, Details, Novelty, Operation, Progress, Rewound};
 
 /// A change to push into a [`BatchBuilder`], which copies all of it.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +103,7 @@ struct Entry {
     document: Range<usize>,
     before_dictionary: u32,
     before: Range<usize>,
+    details: Range<usize>,
     content_hash: [u8; 16],
     committed_ms: i64,
 }
@@ -149,9 +150,18 @@ impl BatchBuilder {
             document,
             before_dictionary,
             before,
+            details: 0..0,
             content_hash,
             committed_ms: draft.committed_ms,
         });
+    }
+
+    /// Adds `details` to the last change.
+    pub fn attach(&mut self, details: &Details) {
+        let Some(entry) = self.entries.last_mut() else { return };
+        let from = self.arena.len();
+        details.encode_raw(&mut self.arena);
+        entry.details = from..self.arena.len();
     }
 
     /// Inserts a change before the others, which takes time proportional to their number.
@@ -312,6 +322,7 @@ impl BatchBuilder {
         bytes(3, &entry.key);
         bytes(5, &entry.document);
         bytes(6, &entry.before);
+        bytes(12, &entry.details);
         if !entry.document.is_empty() {
             visit(Field::Bytes(8, &entry.content_hash));
         }

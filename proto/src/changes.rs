@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::document::{Dictionary, Part};
 use crate::frame::FrameError;
-use crate::v1::{Change, ChangeBatch};
+use crate::v1::{Change, ChangeBatch, Details};
 
 impl ChangeBatch {
     /// The name of the collection that `change` of this batch belongs to; empty for the mark of a
@@ -33,11 +33,6 @@ impl ChangeBatch {
     ///
     /// If a dictionary is damaged.
     pub fn documents(&self) -> Result<Documents<'_>, FrameError> {
-        let parse = |bytes| {
-            let damaged =
-                |error| FrameError::Payload(format!("a dictionary of documents: {error}"));
-            Dictionary::parse(bytes).map_err(damaged)
-        };
         self.dictionaries.iter().map(|bytes| parse(bytes)).collect::<Result<_, _>>().map(Documents)
     }
 }
@@ -72,6 +67,23 @@ impl<'a> Documents<'a> {
         let names = self.0.get(dictionary as usize).ok_or_else(|| missing("dictionary"))?;
         Ok(Some(Part::new(*names, value)))
     }
+}
+
+impl Details {
+    /// What an update changed; `None` if that is not known.
+    ///
+    /// # Errors
+    ///
+    /// As [`ChangeBatch::documents`].
+    pub fn update(&self) -> Result<Option<Part<'_>>, FrameError> {
+        let part = || Ok(Part::new(parse(&self.update_dictionary)?, &self.update));
+        (!self.update.is_empty()).then(part).transpose()
+    }
+}
+
+fn parse(dictionary: &[u8]) -> Result<Dictionary<'_>, FrameError> {
+    let damaged = |error| FrameError::Payload(format!("a dictionary of documents: {error}"));
+    Dictionary::parse(dictionary).map_err(damaged)
 }
 
 fn missing(what: &str) -> FrameError {

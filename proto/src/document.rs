@@ -7,6 +7,7 @@
 //! JSON or Variant has no type.
 
 mod base64;
+mod builder;
 mod decode;
 mod dictionary;
 mod encode;
@@ -24,17 +25,24 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::decimal::Decimal;
 
+pub use base64::encode as write_base64;
+pub use builder::Builder;
 pub use decode::decode;
 pub use dictionary::Dictionary;
 pub use encode::{Plain, encode, encode_plain, push_object_head};
-pub use json::write_json;
-pub(crate) use json::{write_binary, write_string};
+pub(crate) use json::write_binary;
+pub use json::{write_json, write_string};
 pub use parse::parse_json;
 pub use part::Part;
 pub use reader::{Member, Members, Node, Reader};
+pub use time::write as write_time;
 
 /// The largest encoded document: dictionary and value together.
 pub const BYTES_MAX: usize = 16 << 20;
+
+/// The same for a [`Builder`], and so for readers. A document that has [`BYTES_MAX`] at its source may
+/// be a little larger as Variant.
+pub const BUILT_BYTES_MAX: usize = 17 << 20;
 
 /// The deepest nesting, counted in values from the document to a scalar inclusive: 127 nested
 /// objects and arrays.

@@ -13,7 +13,7 @@ use crate::v1::ChangeBatch;
 pub const HEADER_BYTES: usize = 32;
 
 /// The largest payload of a frame after decompression. Enough for a batch just below the size
-/// at which it is closed (4 MiB), plus one of the largest documents (16 MiB), before and after
+/// at which it is closed (4 MiB), plus one of the largest documents (17 MiB), before and after
 /// its change.
 pub const PAYLOAD_BYTES_MAX: usize = 40 << 20;
 

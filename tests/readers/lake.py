@@ -26,6 +26,7 @@ import decimal
 import json
 import math
 import os
+import re
 import sys
 import types
 
@@ -204,6 +205,9 @@ def check_rows(connection):
 
 def exact(value):
     """A value of DuckDB as JSON text, without losing anything."""
+    if isinstance(value, str) and re.fullmatch(r"\d{5,6}-\d\d-\d\d [\d:.]+\+00", value):
+        # A time after the year 9999, which Python cannot represent.
+        return '{"$timestamp":%d}' % duckdb.execute("SELECT epoch_us(?::TIMESTAMPTZ)", [value]).fetchone()
     if value is None or isinstance(value, (bool, int, str)):
         return json.dumps(value, ensure_ascii=False)
     if isinstance(value, decimal.Decimal):

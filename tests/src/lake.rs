@@ -20,6 +20,13 @@ const PYTHON: &str = ".cache/tidegate/py/bin/python";
 /// If the lake does not match its manifests, or Python is missing.
 #[must_use]
 pub fn latest(root: &Path, export: &str) -> BTreeMap<String, Value> {
+    let rows = latest_rows(root, export).into_iter();
+    rows.map(|row| (row["key"].to_string(), row["document"].clone())).collect()
+}
+
+/// As [`latest`], as objects with `collection`, `key` and `document`.
+#[must_use]
+pub fn latest_rows(root: &Path, export: &str) -> Vec<Value> {
     let out = tempfile::NamedTempFile::new().expect("a temporary file can be created");
     let output = Command::new(python())
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/readers/lake.py"))
@@ -30,10 +37,7 @@ pub fn latest(root: &Path, export: &str) -> BTreeMap<String, Value> {
         .expect("Python is installed; run deploy/install-deps.sh");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = std::fs::read_to_string(out.path()).expect("the reader's output can be read");
-    let rows = text
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).expect("the reader writes JSON lines"));
-    rows.map(|row| (row["key"].to_string(), row["document"].clone())).collect()
+    text.lines().map(|line| line.parse().expect("the reader writes JSON lines")).collect()
 }
 
 /// The rows of a query over the view `lake` of an export, each as an array.

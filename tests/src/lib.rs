@@ -2,9 +2,11 @@
 //! faults that are injected, and the oracles that judge the results.
 
 pub mod bench_page;
+pub mod bson_samples;
 pub mod certificates;
 pub mod cluster;
 pub mod damage;
+pub mod debezium;
 pub mod documents;
 pub mod dynamodb_local;
 pub mod faketime;
@@ -16,6 +18,7 @@ pub mod kafka;
 pub mod lake;
 pub mod latest;
 pub mod machine;
+pub mod mongodb_server;
 pub mod oracle;
 pub mod parsers;
 pub mod ports;

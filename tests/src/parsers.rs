@@ -10,6 +10,7 @@ use tidegate_proto::v1::Operation;
 use tidegate_proto::{BatchBuilder, Codec, Draft, Frame, Key, Stamp, Token};
 use tidegate_transport::{Authority, Invitation, InvitedIdentity, Subject};
 
+use crate::bson_samples::Sample;
 use crate::redis_data::command;
 use crate::redis_server::{Answer, RedisServer, encode as encode_commands};
 
@@ -30,11 +31,13 @@ pub enum Parser {
     Manifest,
     /// A file of documents for import.
     Import,
+    /// A document of MongoDB.
+    Bson,
 }
 
 impl Parser {
     /// All of them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Commands,
         Self::Dump,
         Self::Frame,
@@ -42,6 +45,7 @@ impl Parser {
         Self::Invitation,
         Self::Manifest,
         Self::Import,
+        Self::Bson,
     ];
 
     /// As in `make fuzz F=dump`.
@@ -55,6 +59,7 @@ impl Parser {
             Self::Invitation => "invitation",
             Self::Manifest => "manifest",
             Self::Import => "import",
+            Self::Bson => "bson",
         }
     }
 
@@ -72,6 +77,7 @@ impl Parser {
             Self::Invitation => invitation(bytes),
             Self::Manifest => read_manifest(bytes),
             Self::Import => tidegate_cli::read_file_of_documents(bytes),
+            Self::Bson => tidegate_connectors::read_bson(bytes),
         }
     }
 
@@ -92,6 +98,7 @@ impl Parser {
             Self::Token => vec![sample_token().encode()],
             Self::Invitation => vec![sample_invitation().to_text().into_bytes()],
             Self::Manifest => vec![MANIFEST.as_bytes().to_vec()],
+            Self::Bson => Sample::all().iter().map(Sample::bytes).collect(),
             Self::Import => IMPORTS.iter().map(|text| text.as_bytes().to_vec()).collect(),
         }
     }

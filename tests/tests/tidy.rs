@@ -19,7 +19,12 @@ const TEST_LINES_MAX: usize = 200;
 const RANKS: [(&str, &[&[&str]]); 2] = [
     (
         "node/connectors/src",
-        &[&["test_settings", "error"], &["kit", "memory"], &["sources", "sinks"], &["delivery"]],
+        &[
+            &["test_settings", "error"],
+            &["bson", "kit", "memory"],
+            &["sources", "sinks"],
+            &["delivery"],
+        ],
     ),
     (
         "node/src",

@@ -115,10 +115,12 @@ fn detail(gap: &GapView) -> String {
 }
 
 fn repair(gap: &GapView) -> String {
+    let rows = if gap.collection.is_empty() { "all rows" } else { &gap.collection };
     match (&gap.repair[..], gap.round) {
+        ("", 0) if gap.queued => format!("queued: {rows} is read again after the current snapshot"),
         ("", 0) if !gap.awaits.is_empty() => format!("in progress; then {}", gap.awaits),
         ("", 0) => "open: decide with `tidegate gap repair`".to_owned(),
-        ("", round) => format!("in progress: snapshot {round} reads all rows again"),
+        ("", round) => format!("in progress: snapshot {round} reads {rows} again"),
         (repair, _) => repair.to_owned(),
     }
 }

@@ -5,6 +5,7 @@
 //! batches changes and runs stages. Each connector is a folder and a cargo feature;
 //! `node/CONNECTORS.md` explains how to write one. Nothing in this crate knows about clusters.
 
+mod bson; // MongoDB's documents
 pub mod delivery; // from a shard's log to a sink
 pub mod error; // errors, by what to do about them
 #[cfg(test)]
@@ -18,6 +19,9 @@ pub mod memory; // the memory budget
 #[allow(dead_code, unreachable_pub, reason = "a file of the tests' crate too")]
 mod ports;
 pub mod sinks; // where changes go
-pub mod sources;
+pub mod sources; // where changes come from
 #[cfg(test)]
-mod test_settings; // settings of test runs // where changes come from
+mod test_settings; // settings of test runs
+
+#[doc(hidden)]
+pub use bson::read_bson;

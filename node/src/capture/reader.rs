@@ -95,8 +95,8 @@ pub(crate) async fn run(
     tracing::info!(next = %log.next(), "capturing");
 
     let rows = assignment.rate.map_or(job.spec.snapshot.rows_per_second, |rate| rate.rows);
-    let chunks = (merge.in_snapshot() && assignment.snapshot == SnapshotGoal::Running)
-        .then(|| Chunks::start(&job, &shard, merge.progress(), ChunkLimits::new(&context, rows)));
+    let reads_rows = merge.in_snapshot() && assignment.snapshot == SnapshotGoal::Running;
+    let limits = reads_rows.then(|| ChunkLimits::new(&context, rows));
     let memory = context.spool.memory().captures.account();
     let reporter = context.checkpointer.reporter(id, assignment.epoch);
     let pace = Pace::new(assignment.rate.map_or(0, |rate| rate.changes));
@@ -116,7 +116,7 @@ pub(crate) async fn run(
         gone: false,
     };
     let _helpers = reader.start_helpers();
-    match reader.read(&job, &spec, chunks, &mut stop).await {
+    match reader.read(&job, &shard, limits, &mut stop).await {
         Err(error) if reader.gone => reader.skip_loss(&job, &spec, &error).await,
         outcome => outcome,
     }
@@ -225,7 +225,7 @@ impl Reader {
         let detail = format!("the source no longer has what follows position {position:016x}");
         let loss = Loss { kind: GapKind::Trimmed, detail, mended: String::new() };
         let mut out = BatchBuilder::default();
-        let gap = self.losses.record(&loss).await?;
+        let gap = self.losses.record(&loss, String::new()).await?;
         mark(&mut out, std::slice::from_ref(&gap))?;
         let read = Read { position: now.position, ..Read::default() };
         self.merge.take_stream(&out, read, vec![gap.number])?;
@@ -367,7 +367,7 @@ impl Reader {
         let _held = self.memory.hold(out.bytes() as u64);
         let mut gaps = Vec::new();
         for loss in &read.losses {
-            gaps.push(self.losses.record(loss).await?);
+            gaps.push(self.losses.record(loss, stream.collection_of(loss)).await?);
         }
         mark(out, &gaps)?;
         self.merge.take_stream(out, read, gaps.iter().map(|gap| gap.number).collect())

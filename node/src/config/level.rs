@@ -2,7 +2,7 @@
 
 /// Table, setting, and the first level that knows it: a node below that level would refuse
 /// the whole file. See `tidegate_raft_store::LEVEL`.
-const SINCE: [(&str, &str, u32); 9] = [
+const SINCE: [(&str, &str, u32); 10] = [
     ("sink", "documents", 4),
     ("source", "streams-endpoint", 4),
     ("retention", "behind-bytes", 4),
@@ -12,9 +12,11 @@ const SINCE: [(&str, &str, u32); 9] = [
     ("sink", "certificate-file", 5),
     ("sink", "key-file", 5),
     ("sink", "server-name", 5),
+    ("sink", "extended-json", 5),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
-const SINCE_OF_KIND: [(&str, &str, &str, u32); 4] = [
+const SINCE_OF_KIND: [(&str, &str, &str, u32); 5] = [
+    ("source", "mongodb", "kind", 5),
     ("source", "embedded", "ca-file", 5),
     ("source", "dynamodb", "ca-file", 5),
     ("sink", "lake", "ca-file", 5),

@@ -99,14 +99,14 @@ pub(crate) async fn probe_sink(context: Context, id: ShardId, epoch: Epoch, sink
 /// Whether `remote` answers this node.
 async fn probe(context: &Context, remote: Remote) -> (Remote, bool) {
     let asked = async {
-        let job = context.exports.job(remote.export_id).await?;
+        let Ok(job) = context.exports.job(remote.export_id).await else { return false };
         if remote.sink.is_empty() {
-            return job.source.discover().await.map(|_| true);
+            return job.source.answers().await;
         }
-        let Some(sink) = job.sinks.get(&remote.sink) else { return Ok(false) };
-        Ok(sinks::answers(sink).await)
+        let Some(sink) = job.sinks.get(&remote.sink) else { return false };
+        sinks::answers(sink).await
     };
-    let answers = matches!(timeout(ANSWER_WAIT, asked).await, Ok(Ok(true)));
+    let answers = timeout(ANSWER_WAIT, asked).await == Ok(true);
     (remote, answers)
 }
 

@@ -31,6 +31,9 @@ const READY_MAX: usize = 64;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait if the system gives no more connections.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The most bytes that are encrypted for one write to a socket. With the 64 KiB of rustls, a batch takes
+/// several.
+const WRITE_BYTES: usize = 256 << 10;
 /// The first byte of every TLS connection: the type of a handshake record (RFC 8446, 5.1).
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -157,7 +160,8 @@ impl Door {
         let Some((tls, config)) = config else {
             return Err(io::Error::other("this listener has no certificate"));
         };
-        let stream = TlsAcceptor::from(config).accept(stream).await?;
+        let mut stream = TlsAcceptor::from(config).accept(stream).await?;
+        stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
         let chain = stream.get_ref().1.peer_certificates();
         let presented = chain.map(|chain| tls.clients().read(chain)).transpose();
         let presented = presented.map_err(io::Error::other)?;

@@ -1,5 +1,6 @@
 //! The node's listeners: gRPC, and HTTP for metrics and health.
 
+pub(crate) mod batches;
 mod connection;
 mod http;
 mod listener;

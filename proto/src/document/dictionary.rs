@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use super::DocumentError;
+use super::json::is_plain;
 use super::reader::{OUT_OF_BOUNDS, TRUNCATED, utf8};
 
 type Result<T> = std::result::Result<T, DocumentError>;
@@ -22,7 +23,9 @@ pub struct Dictionary<'a> {
     /// 0, and the offset at which each name ends, as numbers of `width` bytes.
     ends: &'a [u8],
     width: u8,
-    names: &'a [u8],
+    names: &'a str,
+    /// No name needs an escape in JSON.
+    pub(super) is_plain: bool,
 }
 
 impl<'a> Dictionary<'a> {
@@ -38,7 +41,9 @@ impl<'a> Dictionary<'a> {
         let length = count.checked_add(1).and_then(|ends| ends.checked_mul(width.into()));
         let (ends, names) = length.and_then(|at| rest.split_at_checked(at)).ok_or(TRUNCATED)?;
         let sorted = head & 0x10 != 0;
-        let dictionary = Self { count, sorted, length: bytes.len(), ends, width, names };
+        let names = utf8(names)?;
+        let is_plain = is_plain(names);
+        let dictionary = Self { count, sorted, length: bytes.len(), ends, width, names, is_plain };
         if dictionary.end(0)? != 0 || dictionary.end(count)? != names.len() {
             return Err(DocumentError::Corrupt("the dictionary's names do not end where it ends"));
         }
@@ -60,9 +65,14 @@ impl<'a> Dictionary<'a> {
     }
 
     /// The name with this id.
+    #[inline]
     pub fn name(&self, id: usize) -> Result<&'a str> {
-        let range = self.end(id)?..self.end(id + 1).map_err(|_| UNNAMED)?;
-        utf8(self.names.get(range).ok_or(OUT_OF_BOUNDS)?)
+        if id >= self.count {
+            return Err(UNNAMED);
+        }
+        let end = |index| number(self.ends, index * usize::from(self.width), self.width);
+        let name = end(id).zip(end(id + 1)).and_then(|(start, end)| self.names.get(start..end));
+        if let Some(name) = name { Ok(name) } else { Err(OUT_OF_BOUNDS) }
     }
 
     fn end(&self, index: usize) -> Result<usize> {

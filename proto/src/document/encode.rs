@@ -121,7 +121,7 @@ impl<'a> Names<'a> {
 }
 
 /// Variant metadata: header, count, offsets of the names, and the names.
-fn dictionary(names: &[&str]) -> Vec<u8> {
+pub(super) fn dictionary(names: &[&str]) -> Vec<u8> {
     const VERSION: u8 = 1;
     const SORTED: u8 = 1 << 4;
     let length: usize = names.iter().map(|name| name.len()).sum();
@@ -140,13 +140,14 @@ fn dictionary(names: &[&str]) -> Vec<u8> {
     out
 }
 
-struct Writer<'a> {
+#[derive(Debug, Default)]
+pub(super) struct Writer<'a> {
     names: &'a [&'a str],
-    out: Vec<u8>,
+    pub(super) out: Vec<u8>,
 }
 
 impl Writer<'_> {
-    fn write(&mut self, value: &Value) -> Result<(), DocumentError> {
+    pub(super) fn write(&mut self, value: &Value) -> Result<(), DocumentError> {
         match value {
             Value::Null => self.primitive(0, &[]),
             Value::Bool(true) => self.primitive(1, &[]),
@@ -166,7 +167,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn plain(&mut self, value: Plain<'_>) -> Result<(), DocumentError> {
+    pub(super) fn plain(&mut self, value: Plain<'_>) -> Result<(), DocumentError> {
         match value {
             Plain::String(text) => self.text(text),
             Plain::Binary(bytes) => self.long(15, bytes),
@@ -238,11 +239,8 @@ impl Writer<'_> {
             self.write(member)?;
             ends.push(self.out.len() - start);
         }
-        let wide = ends.len() > usize::from(u8::MAX);
-        let end_width = width(ends.last().copied().unwrap_or(0));
-        let mut head = vec![(u8::from(wide) << 2 | (end_width - 1)) << 2 | 3];
-        push_number(&mut head, ends.len(), if wide { 4 } else { 1 });
-        push_ends(&ends, &mut head);
+        let mut head = Vec::new();
+        push_array_head(&ends, &mut head);
         self.out.splice(start..start, head);
         Ok(())
     }
@@ -286,6 +284,15 @@ pub fn push_object_head(ids: &[usize], ends: &[usize], out: &mut Vec<u8>) {
     push_ends(ends, out);
 }
 
+/// As [`push_object_head`], for an array.
+pub(super) fn push_array_head(ends: &[usize], out: &mut Vec<u8>) {
+    let wide = ends.len() > usize::from(u8::MAX);
+    let end_width = width(ends.last().copied().unwrap_or(0));
+    out.push((u8::from(wide) << 2 | (end_width - 1)) << 2 | 3);
+    push_number(out, ends.len(), if wide { 4 } else { 1 });
+    push_ends(ends, out);
+}
+
 fn push_ends(ends: &[usize], out: &mut Vec<u8>) {
     let width = width(ends.last().copied().unwrap_or(0));
     push_number(out, 0, width);
@@ -306,5 +313,8 @@ fn width(number: usize) -> u8 {
 }
 
 fn push_number(out: &mut Vec<u8>, number: usize, width: u8) {
-    out.extend_from_slice(&number.to_le_bytes()[..usize::from(width)]);
+    // A copy of a fixed length needs no call.
+    let end = out.len() + usize::from(width);
+    out.extend_from_slice(&number.to_le_bytes()[..4]);
+    out.truncate(end);
 }

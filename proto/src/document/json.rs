@@ -6,7 +6,6 @@ use super::dictionary::Dictionary;
 use super::part::Part;
 use super::reader::{Members, Node, Reader};
 use super::{DocumentError, base64, tags, time};
-use crate::decimal::Decimal;
 
 /// Appends a document as compact JSON to `out`: fields sorted by name, numbers exact, other
 /// types as described in [`tags`]. [`parse_json`](super::parse_json) returns the same document,
@@ -17,9 +16,25 @@ pub fn write_json(dictionary: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<
 }
 
 /// Appends `text` as a JSON string.
-pub(crate) fn write_string(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(&mut *out, text)
-        .expect("text is valid JSON and writing to a Vec cannot fail");
+pub fn write_string(text: &str, out: &mut Vec<u8>) {
+    if is_plain(text) {
+        write_plain(text, out);
+    } else {
+        serde_json::to_writer(&mut *out, text).expect("writing to a Vec cannot fail");
+    }
+}
+
+/// Whether JSON has `text` without escapes. Without branches, so that many bytes are compared at once.
+pub(super) fn is_plain(text: &str) -> bool {
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    text.bytes().fold(0, |found, byte| found | u8::from(is_special(byte))) == 0
+}
+
+#[inline]
+fn write_plain(text: &str, out: &mut Vec<u8>) {
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
 }
 
 /// Appends `bytes` as a [`tags::BINARY`] object.
@@ -30,6 +45,7 @@ pub(crate) fn write_binary(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\"}");
 }
 
+#[inline(always)]
 pub(super) fn write<'a>(
     reader: &mut Reader<'a>,
     node: Node<'a>,
@@ -37,11 +53,9 @@ pub(super) fn write<'a>(
 ) -> Result<(), DocumentError> {
     match node {
         Node::Null => out.extend_from_slice(b"null"),
-        Node::Bool(truth) => push(out, format_args!("{truth}")),
-        Node::Int(whole) => push(out, format_args!("{whole}")),
-        Node::Decimal { unscaled, scale } => {
-            push(out, format_args!("{}", Decimal::from_parts(unscaled, i16::from(scale))));
-        }
+        Node::Bool(truth) => out.extend_from_slice(if truth { b"true" } else { b"false" }),
+        Node::Int(whole) => out.extend_from_slice(itoa::Buffer::new().format(whole).as_bytes()),
+        Node::Decimal { unscaled, scale } => write_decimal(unscaled, scale.into(), out),
         Node::Float(number) => write_double(f64::from(number), out),
         Node::Double(number) => write_double(number, out),
         Node::String(text) => write_string(text, out),
@@ -63,7 +77,7 @@ fn write_array<'a>(
         if index > 0 {
             out.push(b',');
         }
-        let node = reader.member(members, index)?.node;
+        let node = reader.value(members, index)?;
         write(reader, node, out)?;
     }
     out.push(b']');
@@ -83,15 +97,32 @@ fn write_object<'a>(
         let name = reader.name(members, index)?;
         if members.count == 1 && tags::is_escaped_in_json(name) {
             write_string(&format!("${name}"), out);
+        } else if reader.dictionary.is_plain {
+            write_plain(name, out);
         } else {
             write_string(name, out);
         }
         out.push(b':');
-        let node = reader.member(members, index)?.node;
+        let node = reader.value(members, index)?;
         write(reader, node, out)?;
     }
     out.push(b'}');
     Ok(())
+}
+
+/// As [`Decimal`](crate::Decimal) is displayed, without its allocations.
+fn write_decimal(unscaled: i128, scale: usize, out: &mut Vec<u8>) {
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(unscaled.unsigned_abs());
+    let (whole, fraction) = digits.split_at(digits.len().saturating_sub(scale));
+    out.extend((unscaled < 0).then_some(b'-'));
+    out.extend_from_slice(if whole.is_empty() { b"0" } else { whole.as_bytes() });
+    let significant = fraction.trim_end_matches('0');
+    if !significant.is_empty() {
+        out.push(b'.');
+        out.resize(out.len() + scale - fraction.len(), b'0');
+        out.extend_from_slice(significant.as_bytes());
+    }
 }
 
 fn write_double(number: f64, out: &mut Vec<u8>) {
@@ -117,7 +148,9 @@ fn write_timestamp(micros: i64, out: &mut Vec<u8>) {
 }
 
 fn open_tag(tag: &str, out: &mut Vec<u8>) {
-    push(out, format_args!("{{\"{tag}\":"));
+    out.push(b'{');
+    write_plain(tag, out);
+    out.push(b':');
 }
 
 fn push(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {

@@ -6,7 +6,7 @@
 //! of the document.
 
 use super::dictionary::{Dictionary, UNNAMED, number, search};
-use super::{BYTES_MAX, DEPTH_MAX, DocumentError, NAMES_BYTES_MAX, TIMESTAMP_MICROS};
+use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, NAMES_BYTES_MAX, TIMESTAMP_MICROS};
 use crate::decimal::DIGITS_MAX;
 
 type Result<T> = std::result::Result<T, DocumentError>;
@@ -83,7 +83,7 @@ pub struct Member<'a> {
 /// them were read and [`Reader::finish`] succeeds.
 #[derive(Debug)]
 pub struct Reader<'a> {
-    dictionary: Dictionary<'a>,
+    pub(super) dictionary: Dictionary<'a>,
     /// The bytes that were not counted for any value yet.
     left: usize,
     names_left: usize,
@@ -93,7 +93,7 @@ impl<'a> Reader<'a> {
     /// Returns a reader, and the document's outermost value.
     pub fn open(dictionary: Dictionary<'a>, value: &'a [u8]) -> Result<(Self, Node<'a>)> {
         let bytes = dictionary.length + value.len();
-        if bytes > BYTES_MAX {
+        if bytes > BUILT_BYTES_MAX {
             return Err(DocumentError::TooLarge { bytes });
         }
         let mut reader = Self { dictionary, left: value.len(), names_left: NAMES_BYTES_MAX };
@@ -114,6 +114,12 @@ impl<'a> Reader<'a> {
         Ok(Member { node, bytes: &bytes[..length] })
     }
 
+    /// As [`Reader::member`], without its encoding.
+    #[inline(always)]
+    pub(super) fn value(&mut self, members: &Members<'a>, index: usize) -> Result<Node<'a>> {
+        self.node(members.from(index)?, members.depth + 1)
+    }
+
     /// The id of the name of the field at `index`. Fails if that does not sort after the name of
     /// the previous field.
     #[inline]
@@ -129,6 +135,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The name of the field at `index`; fails like [`Reader::id`].
+    #[inline]
     pub fn name(&mut self, members: &Members<'a>, index: usize) -> Result<&'a str> {
         let name = self.dictionary.name(self.id(members, index)?)?;
         self.names_left =
@@ -137,7 +144,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The index of the field with this name, in an object whose fields are sorted.
-    pub(super) fn find(&self, members: &Members<'a>, name: &str) -> Result<Option<usize>> {
+    pub fn find(&self, members: &Members<'a>, name: &str) -> Result<Option<usize>> {
         search(members.count, name, |index| self.dictionary.name(members.id(index)?))
     }
 
@@ -233,6 +240,7 @@ impl<'a> Reader<'a> {
         Ok(Members { count, bytes, depth, ids, starts, values, id_width, start_width })
     }
 
+    #[inline(always)]
     fn primitive(&mut self, kind: u8, bytes: &'a [u8]) -> Result<Node<'a>> {
         Ok(match kind {
             0 => Node::Null,

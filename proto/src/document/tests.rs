@@ -167,7 +167,7 @@ fn a_document_over_16_mib_is_refused_with_limit_and_size() {
     let words = error.to_string();
     assert!(words.contains("20971528") && words.contains("16777216"), "{words}");
     assert!(encode(&text(&"x".repeat(BYTES_MAX - 8))).is_ok());
-    let stored = vec![0; BYTES_MAX];
+    let stored = vec![0; BUILT_BYTES_MAX];
     assert!(matches!(decode(&[0x11, 0, 0], &stored), Err(DocumentError::TooLarge { .. })));
 }
 
@@ -326,6 +326,31 @@ proptest! {
         let Encoded { dictionary, value } = encode(&document).unwrap();
         let theirs = Variant::try_new(&dictionary, &value).unwrap();
         prop_assert!(same(&document, &theirs), "{document:?}\n{theirs:?}");
+    }
+
+    #[test]
+    fn decimals_of_other_writers_have_their_shortest_json(
+        digits in prop_oneof![-3..3_i64, any::<i64>()],
+        zeros in 0..19_u32,
+        scale in 0..=38_u8,
+    ) {
+        let (unscaled, mut out) = (i128::from(digits) * 10_i128.pow(zeros), Vec::new());
+        let value = [&[10 << 2, scale][..], &unscaled.to_le_bytes()].concat();
+        write_json(&[1, 0, 0], &value, &mut out).unwrap();
+        prop_assert_eq!(out, Decimal::from_parts(unscaled, scale.into()).to_string().into_bytes());
+    }
+
+    #[test]
+    fn a_reused_builder_encodes_the_same(one in any_value(), other in any_value()) {
+        let mut builder = Builder::default();
+        let twice = object(&[("a", one.clone()), ("b", Value::Null), ("a", other.clone())]);
+        for document in [&one, &one, &other, &reversed(&one), &twice] {
+            builder.clear();
+            builder.value("", document).unwrap();
+            builder.finish().unwrap();
+            prop_assert_eq!(builder.encoded(), &encode(document).unwrap());
+        }
+        prop_assert!(builder.has_repeated_names());
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! Timestamps as RFC 3339 text: UTC, microseconds, years 0 to 9999.
 
-use std::io::Write as _;
-
 const DAY_MICROS: i64 = 86_400 * SECOND_MICROS;
 const SECOND_MICROS: i64 = 1_000_000;
 /// Days in 400 years.
@@ -11,7 +9,7 @@ const EPOCH_DAYS: i64 = 719_468;
 
 /// Appends text such as `2026-01-31T12:00:00.000000Z`. Writes nothing and returns `false` if the
 /// year is not from 0 to 9999.
-pub(super) fn write(micros: i64, out: &mut Vec<u8>) -> bool {
+pub fn write(micros: i64, out: &mut Vec<u8>) -> bool {
     let (days, rest) = (micros.div_euclid(DAY_MICROS), micros.rem_euclid(DAY_MICROS));
     let (year, month, day) = date(days);
     if !(0..=9999).contains(&year) {
@@ -19,11 +17,17 @@ pub(super) fn write(micros: i64, out: &mut Vec<u8>) -> bool {
     }
     let (seconds, fraction) = (rest / SECOND_MICROS, rest % SECOND_MICROS);
     let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    let written = write!(
-        out,
-        "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:06}Z"
-    );
-    written.is_ok()
+    let mut text = *b"0000-00-00T00:00:00.000000Z";
+    let numbers = [year, month, day, hour, minute, second, fraction];
+    for (mut number, mut end) in numbers.into_iter().zip([4, 7, 10, 13, 16, 19, 26]) {
+        while number > 0 {
+            end -= 1;
+            text[end] += (number % 10).to_le_bytes()[0];
+            number /= 10;
+        }
+    }
+    out.extend_from_slice(&text);
+    true
 }
 
 /// Parses the format of [`write`], with at most six digits after the point, to microseconds

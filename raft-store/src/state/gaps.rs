@@ -1,12 +1,12 @@
 //! The table of recorded losses.
 
 use tidegate_proto::v1::{
-    Gap, GapKind, GapPolicy, Outcome, RecordGap, RepairGap, SetPosition, Shard, ShardId,
+    Gap, GapKind, GapPolicy, Outcome, RecordGap, RepairGap, Scope, SetPosition, Shard, ShardId,
 };
 
 use super::outcome::{Verdict, conflict, created, done, exists, invalid, not_found};
 use super::shards::no_shard;
-use super::snapshots::{has_ended, has_rows_to_come, request_snapshot};
+use super::snapshots::{has_ended, has_rows_to_come, request, request_snapshot};
 use super::{At, State};
 use crate::keys::Row;
 
@@ -34,7 +34,7 @@ impl State {
         shard.gaps += 1;
         gap.number = shard.gaps;
         match policy {
-            GapPolicy::Resnapshot => gap.round = request_snapshot(shard),
+            GapPolicy::Resnapshot => read_again(shard, &mut gap),
             GapPolicy::Accept => "accepted by the export's file".clone_into(&mut gap.repair),
             GapPolicy::Pause | GapPolicy::Unspecified => {}
         }
@@ -83,6 +83,7 @@ impl State {
             progress: captured.progress,
             round,
             position,
+            ..Gap::default()
         };
         Ok(self.add_gap(gap))
     }
@@ -114,7 +115,7 @@ impl State {
         }
         let shard = self.shards.get_mut(&id).ok_or_else(|| no_shard(id))?;
         match repair {
-            nothing if nothing.is_empty() => gap.round = request_snapshot(shard),
+            nothing if nothing.is_empty() => read_again(shard, gap),
             repair => gap.repair = repair,
         }
         if !by_source {
@@ -125,15 +126,18 @@ impl State {
         Ok(done())
     }
 
-    /// The shard's rows were read again in `round`. If these were all rows, that repairs the gaps
-    /// that waited for it.
+    /// The shard's rows were read again in `round`. That repairs the gaps that waited for it: one
+    /// for all rows never waits for a round with a scope. Then the next queued gap has its turn.
     pub(super) fn close_gaps(&mut self, id: ShardId, round: u32) {
         let Some(shard) = self.shards.get(&id) else { return };
-        if shard.scope.is_some() {
-            return;
-        }
+        let scope = shard.scope.clone();
         let (swept, repeated) = (shard.sweeps, shard.sweeps || shard.repeats);
         self.update_waiting(id, round, |gap| {
+            let rows = match &scope {
+                None => "all rows",
+                Some(_) if gap.round == round => "the collection's rows",
+                Some(_) => return,
+            };
             let gone = match (gap.kind() == GapKind::SinkLacks, repeated, swept) {
                 (true, true, _) => "was deleted there",
                 (true, false, _) => STAYS,
@@ -141,14 +145,38 @@ impl State {
                 (false, _, false) => "may still be at sinks",
             };
             gap.repair =
-                format!("all rows were read again, by snapshot {round}; what was gone {gone}");
+                format!("{rows} were read again, by snapshot {round}; what was gone {gone}");
         });
+        self.read_queued(id);
+    }
+
+    /// Has the collection of the oldest queued gap read again, for all that are queued for it.
+    fn read_queued(&mut self, id: ShardId) {
+        let Some(shard) = self.shards.get_mut(&id).filter(|it| !has_rows_to_come(it)) else {
+            return;
+        };
+        let gaps = self.gaps.range_mut((id, 0)..=(id, u64::MAX)).map(|(_, gap)| gap);
+        let mut queued = gaps.filter(|gap| gap.queued && gap.repair.is_empty());
+        let Some(first) = queued.next() else { return };
+        read_again(shard, first);
+        let mut rows = vec![Row::Shard(id), Row::Gap(id, first.number)];
+        for gap in queued.filter(|gap| gap.collection == first.collection) {
+            (gap.queued, gap.round) = (false, first.round);
+            rows.push(Row::Gap(id, gap.number));
+        }
+        for row in rows {
+            self.touch(row);
+        }
     }
 
     /// `round` will not repair the gaps that wait for it: its own, and those of earlier rounds that
-    /// it replaced.
+    /// it replaced. Those that are queued behind it are open again, too.
     pub(super) fn reopen_gaps(&mut self, id: ShardId, round: u32) {
         self.update_waiting(id, round, |gap| gap.round = 0);
+        let queued = self.gaps_of(id).filter(|gap| gap.queued);
+        for gap in Vec::from_iter(queued.cloned()) {
+            self.add_gap(Gap { queued: false, ..gap });
+        }
     }
 
     /// Updates the open gaps that wait for `round` or an earlier one.
@@ -163,6 +191,17 @@ impl State {
         for number in updated {
             self.touch(Row::Gap(id, number));
         }
+    }
+}
+
+/// Requests the rows that repair `gap`. One collection is no reason to start a snapshot over: its gap
+/// is queued if one is under way.
+fn read_again(shard: &mut Shard, gap: &mut Gap) {
+    let collection = Some(gap.collection.clone()).filter(|name| !name.is_empty());
+    gap.queued = collection.is_some() && has_rows_to_come(shard);
+    if !gap.queued {
+        gap.round =
+            request(shard, collection.map(|it| Scope { collection: it, ..Scope::default() }));
     }
 }
 

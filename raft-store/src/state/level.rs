@@ -60,6 +60,7 @@ pub(super) fn needed(kind: &Kind) -> u32 {
         Kind::SinkFailed(_) | Kind::SinkRejoin(_) | Kind::SinkSetAside(_) => 4,
         Kind::Assign(assign) => u32::from(!assign.rescues.is_empty()),
         Kind::RecordGap(record) => match &record.gap {
+            Some(gap) if !gap.collection.is_empty() => 5,
             Some(gap) if gap.kind > GapKind::Reread.into() => 4,
             Some(gap) if gap.kind > GapKind::PositionSet.into() => 3,
             Some(gap) if !gap.awaits.is_empty() => 2,

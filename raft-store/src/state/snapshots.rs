@@ -34,7 +34,7 @@ pub(super) fn request_snapshot(shard: &mut Shard) -> u32 {
 }
 
 /// Sinks that lack rows get them from the next snapshot of all rows.
-fn request(shard: &mut Shard, scope: Option<Scope>) -> u32 {
+pub(super) fn request(shard: &mut Shard, scope: Option<Scope>) -> u32 {
     shard.round = shard.round.saturating_add(1);
     shard.canceled = false;
     (shard.sweeps, shard.repeats) = (false, false);

@@ -26,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use crate::bench::{Outcome, float, require, timed};
@@ -159,8 +160,8 @@ pub(crate) async fn raw_rate(core: u32, address: &str, bytes: u64) -> Outcome<f6
 }
 
 /// Reads at least `bytes` of opaque blobs over gRPC.
-pub(crate) async fn read_blobs(address: &str, bytes: u64) -> Outcome<()> {
-    let mut client = FeedClient::new(channel(address)?);
+pub(crate) async fn read_blobs(server: Channel, bytes: u64) -> Outcome<()> {
+    let mut client = FeedClient::new(server);
     // The number of bytes is sent as a credit. The last blob may exceed it.
     let request = SubscribeRequest { kind: Some(Kind::CreditBytes(bytes)) };
     let mut blobs = client.subscribe(tokio_stream::once(request)).await?.into_inner();

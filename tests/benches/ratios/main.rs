@@ -25,9 +25,9 @@ use crate::bench::{Bench, Outcome};
 use crate::report::Report;
 
 /// All rows, in the order in which they run.
-const ROWS: [&str; 15] = [
-    "SPOOL", "P1", "P2", "P3", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "TLS",
-    "COST",
+const ROWS: [&str; 16] = [
+    "SPOOL", "P1", "P2", "P3", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "P15",
+    "TLS", "COST",
 ];
 
 /// Compares Tidegate with the bare parts it is made of.
@@ -134,6 +134,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
         "P11" => rows::memory::run(bench).await,
         "P12" => rows::postgres::run(bench).await,
         "P13" => rows::kafka::run(bench).await,
+        "P15" => Box::pin(rows::mongodb::run(bench)).await,
         "TLS" => rows::tls::run(bench).await,
         "COST" => rows::cost::run(bench).await,
         other => Err(format!("there is no row {other}").into()),

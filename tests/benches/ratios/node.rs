@@ -13,6 +13,8 @@ use tidegate_tests::cluster::binary;
 use tidegate_tests::ports::free_address;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 use crate::bench::Outcome;
 use crate::machine;
@@ -170,6 +172,13 @@ pub(crate) fn channel(address: &str) -> Outcome<Channel> {
         return certificates::channel(address, without_limits);
     }
     Ok(without_limits(Endpoint::from_shared(format!("http://{address}"))?).connect_lazy())
+}
+
+/// `channel` after its handshakes, so that a short transfer does not measure those.
+pub(crate) async fn connected(channel: Channel) -> Channel {
+    // A server without this service refuses the call, which does as well.
+    drop(HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await);
+    channel
 }
 
 pub(crate) fn without_limits(endpoint: Endpoint) -> Endpoint {

@@ -8,6 +8,7 @@ use tidegate_proto::v1::{FeedFormat, SubscribeRequest, SubscribeResponse, Subscr
 use tidegate_tests::latest::{State, fold};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 
 use crate::bench::Outcome;
 use crate::node::channel;
@@ -56,6 +57,15 @@ pub(crate) async fn drain(request: FeedRequest) -> Outcome<Received> {
 /// Like [`drain`], but passes on each batch as it arrives.
 pub(crate) async fn follow(
     request: FeedRequest,
+    each: impl FnMut(&Frame) -> Outcome<()>,
+) -> Outcome<Received> {
+    follow_over(channel(&request.address)?, request, each).await
+}
+
+/// Like [`follow`], over this connection.
+pub(crate) async fn follow_over(
+    node: Channel,
+    request: FeedRequest,
     mut each: impl FnMut(&Frame) -> Outcome<()>,
 ) -> Outcome<Received> {
     let start = SubscribeStart {
@@ -68,8 +78,7 @@ pub(crate) async fn follow(
     };
     let (requests, outbound) = tokio::sync::mpsc::channel(64);
     requests.send(SubscribeRequest { kind: Some(Kind::Start(start)) }).await?;
-    let mut client =
-        FeedClient::new(channel(&request.address)?).max_decoding_message_size(MESSAGE_BYTES);
+    let mut client = FeedClient::new(node).max_decoding_message_size(MESSAGE_BYTES);
     let mut responses = client.subscribe(ReceiverStream::new(outbound)).await?.into_inner();
     let (mut seen, mut owed) = (Received::default(), 0);
     while request.upto.is_none_or(|upto| seen.changes < upto) {

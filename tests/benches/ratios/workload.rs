@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tidegate_connectors::delivery::stage::Stages;
 use tidegate_connectors::delivery::{Delivery, Start};
 use tidegate_connectors::memory::Memory;
@@ -38,6 +39,8 @@ impl Workload {
             while !delivery.has_room() {
                 delivery.next().await?;
             }
+            // As a node's writer does, which starts the next commit before it decodes more.
+            while delivery.next().now_or_never().transpose()?.is_some() {}
             delivery.take(frame).await?;
         }
         delivery.close();

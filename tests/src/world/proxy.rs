@@ -56,7 +56,8 @@ struct Done {
 }
 
 impl Proxy {
-    pub(super) async fn start(listen: SocketAddr, upstream: SocketAddr) -> Outcome<Self> {
+    /// Forwards from `listen` to `upstream`.
+    pub async fn start(listen: SocketAddr, upstream: SocketAddr) -> Outcome<Self> {
         let listener = TcpListener::bind(listen).await?;
         let (mode, modes) = watch::channel(ProxyMode::Normal);
         let done = Arc::new(Done::default());

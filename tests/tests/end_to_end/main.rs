@@ -19,6 +19,7 @@ mod leaders;
 mod limits;
 mod majority;
 mod members;
+mod mongodb;
 mod novelty;
 mod operate;
 mod outage;

@@ -14,5 +14,5 @@ pub use operation::operation_name;
 pub use path::{explain_io, path_part};
 pub use reference::{is_reference, resolve};
 pub use secret::Secret;
-pub use settings::{explain, one_of, parse};
+pub use settings::{check_bounds, explain, one_of, parse};
 pub use work::{OwnedTask, blocking, compute, unfinished};

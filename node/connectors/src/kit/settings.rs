@@ -18,6 +18,14 @@ pub fn explain(section: &str, error: &toml::de::Error) -> Error {
     Error::new(ErrorKind::Config, format!("{section}: {message}{hint}"))
 }
 
+/// Each setting has its name, its value, and the least and the most that it may be.
+pub fn check_bounds(settings: &[(&str, u64, u64, u64)]) -> Result<(), String> {
+    match settings.iter().find(|(_, value, least, most)| value < least || value > most) {
+        Some((name, _, least, most)) => Err(format!("{name} must be from {least} to {most}")),
+        None => Ok(()),
+    }
+}
+
 /// Lists alternatives: "a, b or c".
 #[must_use]
 pub fn one_of(names: &[&str]) -> String {

@@ -44,6 +44,11 @@ pub trait SinkSettings: Debug + Send + Sync {
         self.check().await.iter().any(|check| check.passed)
     }
 
+    /// Fails if a setting makes no sense with this kind of source.
+    fn suits(&self, _source: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// Whether the target can report what it has. Standard output cannot.
     fn remembers(&self) -> bool {
         true
@@ -67,6 +72,11 @@ pub enum SinkConfig {
 }
 
 impl SinkConfig {
+    /// See [`SinkSettings::suits`].
+    pub fn suits(&self, source: &str) -> Result<()> {
+        self.settings().suits(source)
+    }
+
     fn settings(&self) -> &dyn SinkSettings {
         match self {
             #[cfg(feature = "lake")]

@@ -1,27 +1,33 @@
 //! A change as one line of JSON, the same in every sink that writes it whole.
 
-use tidegate_proto::document::Part;
+use tidegate_proto::document::{Part, write_string};
 use tidegate_proto::{Documents, Key, Told};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
+use crate::sinks::json::{ExtendedJson, layouts, write_details, write_document};
 use crate::sinks::{ChangeId, SinkBatch, SinkShard};
 
 /// Writes the changes of one batch.
 pub(super) struct LineWriter<'a> {
     batch: &'a SinkBatch,
     documents: Documents<'a>,
+    extended: Option<ExtendedJson>,
     /// The beginning of every line.
     head: Vec<u8>,
 }
 
 impl<'a> LineWriter<'a> {
-    pub(super) fn new(shard: &SinkShard, batch: &'a SinkBatch) -> Result<Self> {
+    pub(super) fn new(
+        shard: &SinkShard,
+        batch: &'a SinkBatch,
+        extended: Option<ExtendedJson>,
+    ) -> Result<Self> {
         let mut head = br#"{"export":"#.to_vec();
-        push_string(&shard.export, &mut head);
-        push_string(&shard.shard, field("shard", &mut head));
+        write_string(&shard.export, &mut head);
+        write_string(&shard.shard, field("shard", &mut head));
         push_number(batch.epoch.0, field("epoch", &mut head));
-        Ok(Self { batch, documents: batch.batch.documents()?, head })
+        Ok(Self { batch, documents: batch.batch.documents()?, extended, head })
     }
 
     /// Appends the change at `index` to `out`, without a line end. With `too_large`, that number of
@@ -39,19 +45,22 @@ impl<'a> LineWriter<'a> {
         if part > 0 {
             push_number(part, field("part", out));
         }
-        push_string(operation_name(change.operation())?, field("operation", out));
-        push_string(decoded.collection(change)?, field("collection", out));
+        write_string(operation_name(change.operation())?, field("operation", out));
+        write_string(decoded.collection(change)?, field("collection", out));
         let key = Key::from_bytes(change.key.clone());
-        key.write_json(field("key", out)).map_err(|_| corrupt("a key"))?;
+        key.write_json(field("key", out))
+            .map_err(|_| Error::new(ErrorKind::Corrupt, "a key does not decode as JSON"))?;
         if let Some(bytes) = too_large {
             push_number(bytes, field("too_large", out));
         } else {
-            push_document(self.documents.after(change)?, field("document", out))?;
-            push_document(self.documents.before(change)?, field("before", out))?;
+            let [after, before] = layouts(change);
+            self.document(self.documents.after(change)?, after, field("document", out))?;
+            self.document(self.documents.before(change)?, before, field("before", out))?;
+            write_details(change, self.extended, out)?;
         }
         let told = Told::of(change);
         match told.word() {
-            Some(word) => push_string(word, field("novelty", out)),
+            Some(word) => write_string(word, field("novelty", out)),
             None => field("novelty", out).extend_from_slice(b"null"),
         }
         push_unless_zero(told.previous.0.cast_signed(), field("previous", out));
@@ -61,41 +70,32 @@ impl<'a> LineWriter<'a> {
         out.push(b'}');
         Ok(())
     }
+
+    fn document(&self, document: Option<Part<'_>>, layout: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        match document {
+            Some(document) => write_document(document, layout, self.extended, out)?,
+            None => out.extend_from_slice(b"null"),
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn push_number(number: impl itoa::Integer, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
-pub(super) fn push_string(text: &str, out: &mut Vec<u8>) {
-    // Writing a string to memory cannot fail.
-    drop(serde_json::to_writer(out, text));
-}
-
 /// Begins a field that is not the first.
 #[inline]
-fn field<'a>(name: &str, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
+pub(super) fn field<'a>(name: &str, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b"\":");
     out
 }
 
-fn push_unless_zero(number: i64, out: &mut Vec<u8>) {
+pub(super) fn push_unless_zero(number: i64, out: &mut Vec<u8>) {
     match number {
         0 => out.extend_from_slice(b"null"),
         _ => push_number(number, out),
     }
-}
-
-fn push_document(document: Option<Part<'_>>, out: &mut Vec<u8>) -> Result<()> {
-    let Some(document) = document else {
-        out.extend_from_slice(b"null");
-        return Ok(());
-    };
-    document.write_json(out).map_err(|error| corrupt("a document").because(error))
-}
-
-fn corrupt(what: &str) -> Error {
-    Error::new(ErrorKind::Corrupt, format!("{what} does not decode as JSON"))
 }

@@ -11,6 +11,7 @@ mod batch;
 mod config;
 #[cfg(test)]
 pub(crate) mod contract;
+mod json;
 #[cfg(feature = "jsonl")]
 mod jsonl;
 #[cfg(feature = "kafka")]
@@ -38,6 +39,7 @@ pub use self::config::{
     SinkConfig, SinkSettings, SinkSpec, admits, answers, check, location_settings, open, parse,
     remembers,
 };
+pub use self::json::{ExtendedJson, write_details};
 #[cfg(feature = "jsonl")]
 pub use self::jsonl::JsonlConfig;
 #[cfg(feature = "lake")]

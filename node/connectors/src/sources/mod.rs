@@ -25,6 +25,8 @@ pub mod datagen;
 pub mod dynamodb;
 #[cfg(feature = "embedded")]
 pub mod embedded;
+#[cfg(feature = "mongodb")]
+mod mongodb;
 #[cfg(feature = "redis")]
 pub mod redis;
 
@@ -69,6 +71,12 @@ pub trait Source: Send + Sync {
     /// and on a timer.
     async fn discover(&self) -> Result<Vec<ShardSpec>>;
 
+    /// Whether this node reaches the store; asked while a stream is silent. An answer that takes most
+    /// of a second counts as none, so a source whose discovery is slow asks in a cheaper way.
+    async fn answers(&self) -> bool {
+        self.discover().await.is_ok()
+    }
+
     /// The stream's current position, and into how many chunks the snapshot is divided. Committed
     /// before anything is read.
     async fn anchor(&self, shard: &ShardSpec) -> Result<Anchor>;
@@ -97,13 +105,26 @@ pub trait Source: Send + Sync {
     /// Rows of one chunk after `cursor`, which comes from a [`Page`]; empty to start. Each page
     /// must be at least as new as the moment it was requested: the merge keeps it back until the
     /// stream has passed [`Page::seen`], and drops rows whose keys the stream has changed since,
-    /// so that no row overwrites a newer change.
+    /// so that no row overwrites a newer change. The shard's stream is opened first, so it is also
+    /// enough if a page is as new as that moment, and as that stream's position.
     async fn chunk(
         &self,
         shard: &ShardSpec,
         chunk: u32,
         cursor: &[u8],
     ) -> Result<Box<dyn ChunkReader>>;
+
+    /// Like [`Source::chunk`], but may leave out rows that are not of `collection`, unless that is
+    /// empty.
+    async fn chunk_of(
+        &self,
+        shard: &ShardSpec,
+        _collection: &str,
+        chunk: u32,
+        cursor: &[u8],
+    ) -> Result<Box<dyn ChunkReader>> {
+        self.chunk(shard, chunk, cursor).await
+    }
 
     /// The two halves of a shard, which together deliver what it would; its positions are valid for
     /// both. Fails if the source itself determines its shards.
@@ -145,6 +166,12 @@ pub trait ChangeStream: Send {
 
     /// `read` has returned all changes up to `seen`, which comes from a [`Page`].
     fn passed(&self, seen: &[u8]) -> bool;
+
+    /// The only collection that a loss of the last `read` concerns: then only its rows are read
+    /// again. Empty if it may concern any.
+    fn collection_of(&self, _loss: &Loss) -> String {
+        String::new()
+    }
 
     /// A reported loss that the source repairs itself is still being repaired: true from the
     /// `read` that reports the loss until after the one that returns the last of the repair, even

@@ -141,15 +141,16 @@ fn check(trouble: Trouble) -> Check {
 /// reported yet.
 pub(super) fn headroom(state: &State, export: &Export) -> Option<Check> {
     let left = checkpoint::headroom(state, export.id, clock::now_ms())?;
+    let passed = left >= HEADROOM_MIN;
+    let remedy = "find out with `tidegate shard list` what delays the export, and let the source \
+                  keep its log for longer";
     Some(Check {
         name: format!("{}: headroom", export.name),
-        passed: left >= HEADROOM_MIN,
+        passed,
         detail: format!(
             "{} s until the source deletes the next changes, if capture stops now",
             left.as_secs()
         ),
-        remedy: "find out with `tidegate shard list` what delays the export, and let the source \
-                 keep its log for longer"
-            .to_owned(),
+        remedy: if passed { "" } else { remedy }.to_owned(),
     })
 }

@@ -24,7 +24,7 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
     SourceConfig::parse(&spec)?;
     let mut refs = Vec::new();
     for sink in spec.sinks()? {
-        sinks::parse(&sink)?;
+        sinks::parse(&sink)?.suits(spec.source_kind()?)?;
         refs.push(SinkRef { name: sink.name, kind: sink.kind });
     }
     Ok(ExportPut {

@@ -4,7 +4,8 @@ use std::io::Write as _;
 
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::operation_name;
-use tidegate_proto::document::Part;
+use tidegate_connectors::sinks::write_details;
+use tidegate_proto::document::{Part, write_string};
 use tidegate_proto::v1::{Change, ChangeBatch, Rewound};
 use tidegate_proto::{Documents, Epoch, Key, Sequence, Told};
 
@@ -30,9 +31,9 @@ pub(super) fn change<'a>(
     let change = &batch.changes[at];
     let mut out = Vec::with_capacity(256 + change.document.len() * 2);
     out.extend_from_slice(b"{\"export\":");
-    string(origin.export, &mut out);
+    write_string(origin.export, &mut out);
     out.extend_from_slice(b",\"shard\":");
-    string(origin.shard, &mut out);
+    write_string(origin.shard, &mut out);
     let sequence = origin.first.plus(at as u64);
     let operation = operation_name(change.operation()).unwrap_or("unspecified");
     write(&mut out, format_args!(",\"epoch\":{},\"sequence\":{sequence}", origin.epoch));
@@ -41,12 +42,13 @@ pub(super) fn change<'a>(
         write(&mut out, format_args!(",\"rewound\":{{\"after\":{after},\"upto\":{upto}}}"));
     }
     out.extend_from_slice(b",\"collection\":");
-    string(batch.collection(change)?, &mut out);
+    write_string(batch.collection(change)?, &mut out);
     out.extend_from_slice(b",\"key\":");
     Key::from_bytes(change.key.clone()).write_json(&mut out).map_err(damaged)?;
     let Origin { documents, .. } = origin;
     document(b",\"document\":", documents.after(change)?, &mut out)?;
     document(b",\"before\":", documents.before(change)?, &mut out)?;
+    write_details(change, None, &mut out)?;
     novelty(&mut out, Told::of(change));
     times(&mut out, batch, change, at);
     out.push(b'}');
@@ -76,13 +78,8 @@ fn document(name: &[u8], document: Option<Part<'_>>, out: &mut Vec<u8>) -> Resul
     document.write_json(out).map_err(damaged)
 }
 
-fn string(text: &str, out: &mut Vec<u8>) {
-    // Writing a string to memory cannot fail.
-    drop(serde_json::to_writer(out, text));
-}
-
 fn write(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
-    // Nor can this.
+    // Writing to memory cannot fail.
     drop(out.write_fmt(text));
 }
 

@@ -320,6 +320,9 @@ fn push(builder: &mut BatchBuilder, batch: &ChangeBatch, change: &Change) -> Res
         before: document(batch, change.before_dictionary, &change.before)?,
         committed_ms: change.committed_ms,
     });
+    if let Some(details) = &change.details {
+        builder.attach(details);
+    }
     Ok(())
 }
 

@@ -46,8 +46,9 @@ impl Losses {
 
     /// Records a loss that the source reported, between the end of the log and what comes next.
     /// Returns the gap as it was recorded. If the export's file leaves the decision to an operator,
-    /// fails until there is one, so that the source is read no further.
-    pub(crate) async fn record(&mut self, loss: &Loss) -> Result<Gap> {
+    /// fails until there is one, so that the source is read no further. `collection` is the only one
+    /// that it concerns, or empty.
+    pub(crate) async fn record(&mut self, loss: &Loss, collection: String) -> Result<Gap> {
         let (kind, detail) = (loss.kind.as_str_name(), &loss.detail);
         tracing::error!(kind, detail, "the source lost history");
         let last = self.log.last().0;
@@ -59,9 +60,18 @@ impl Losses {
             at_ms: clock::now_ms(),
             after: last,
             upto: last,
+            collection,
             ..Gap::default()
         };
-        let policy = policy(self.on_gap, self.rows);
+        let mut policy = policy(self.on_gap, self.rows);
+        if policy == GapPolicy::Resnapshot && !loss.mended.is_empty() {
+            policy = GapPolicy::Unspecified;
+        }
+        if !gap.collection.is_empty() {
+            // Another owner would capture these changes again after the round has begun, and its
+            // sweep would keep their keys although the collection was dropped.
+            _ = self.log.safe().reached(Sequence(last)).await;
+        }
         if policy == GapPolicy::Unspecified {
             gap.awaits.clone_from(&loss.mended);
         }
@@ -188,7 +198,7 @@ pub(crate) fn is_same(known: &Gap, gap: &Gap) -> bool {
 
 /// Whether the gap is repaired or accepted, or a snapshot is to repair it.
 fn is_decided(gap: &Gap) -> bool {
-    !gap.repair.is_empty() || gap.round != 0
+    !gap.repair.is_empty() || gap.round != 0 || gap.queued
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tidegate_proto::{BatchBuilder, Draft};
 /// Puts the marks of recorded gaps in front of the changes that follow them. A mark has no
 /// collection and no key. Its document is
 /// `{"gap": number, "kind": "trimmed", "detail": "...", "repair": "..."}`, without `repair` while
-/// the gap is open.
+/// the gap is open, and with `collection` if it concerns only one.
 pub(crate) fn mark(out: &mut BatchBuilder, gaps: &[Gap]) -> Result<()> {
     for gap in gaps.iter().rev() {
         let document = document::encode(&describe(gap)).map_err(|error| {
@@ -43,8 +43,8 @@ fn describe(gap: &Gap) -> Value {
         ("kind".to_owned(), text(&kind(gap.kind()))),
         ("detail".to_owned(), text(&gap.detail)),
     ];
-    if !gap.repair.is_empty() {
-        fields.push(("repair".to_owned(), text(&gap.repair)));
+    for (name, value) in [("repair", &gap.repair), ("collection", &gap.collection)] {
+        fields.extend((!value.is_empty()).then(|| (name.to_owned(), text(value))));
     }
     Value::Object(fields)
 }

@@ -8,7 +8,7 @@
 use tidegate_connectors::error::Result;
 use tidegate_connectors::sources::Read;
 use tidegate_proto::BatchBuilder;
-use tidegate_proto::v1::{Gap, GapKind, Shard, ShardId, ShardSpec};
+use tidegate_proto::v1::{Gap, GapKind, Shard, ShardId};
 use tidegate_raft_store::State;
 use tokio::sync::watch;
 
@@ -18,7 +18,7 @@ use crate::capture::gaps::mark::mark;
 use crate::capture::gaps::policy::policy;
 use crate::capture::merge::Merge;
 use crate::capture::restart::unmarked_loss;
-use crate::capture::snapshot::chunks::Chunks;
+use crate::capture::snapshot::chunks::{ChunkLimits, Chunks};
 use crate::clock;
 use crate::roles::Context;
 use crate::roles::exports::Job;
@@ -86,17 +86,19 @@ fn heirs(state: &State, shard: &Shard) -> Vec<(ShardId, u64, u64)> {
 }
 
 impl Reader {
-    /// Captures the shard to its end, and then keeps its log until stopped.
+    /// Captures the shard to its end, and then keeps its log until stopped. Without `limits`, it reads no
+    /// rows.
     pub(crate) async fn read(
         &mut self,
         job: &Job,
-        spec: &ShardSpec,
-        chunks: Option<Chunks>,
+        shard: &Shard,
+        limits: Option<ChunkLimits>,
         stop: &mut watch::Receiver<bool>,
     ) -> Result<()> {
         // The source may have forgotten a stream that ended long ago.
         if !self.captured_to_the_end() {
-            let mut stream = self.open(job, spec).await?;
+            let mut stream = self.open(job, &shard.spec.clone().unwrap_or_default()).await?;
+            let chunks = limits.map(|it| Chunks::start(job, shard, self.merge.progress(), it));
             self.capture(&mut *stream, chunks, stop).await?;
         }
         if self.captured_to_the_end() {

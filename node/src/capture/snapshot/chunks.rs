@@ -57,6 +57,8 @@ impl ChunkLimits {
 struct Work {
     source: Arc<dyn Source>,
     spec: ShardSpec,
+    /// The only one whose rows are needed, or empty.
+    collection: String,
     page_bytes: usize,
     memory: Account,
     pace: Arc<Pace>,
@@ -87,6 +89,7 @@ impl Chunks {
         let work = Work {
             source: Arc::clone(&job.source),
             spec: shard.spec.clone().unwrap_or_default(),
+            collection: shard.scope.clone().unwrap_or_default().collection,
             page_bytes: limits.page_bytes,
             memory: limits.memory,
             pace: Arc::new(limits.pace),
@@ -153,7 +156,7 @@ async fn read_from(
     cursor: &mut Bytes,
     pages: &mpsc::Sender<Result<ReadPage>>,
 ) -> Result<bool> {
-    let mut reader = work.source.chunk(&work.spec, chunk, cursor).await?;
+    let mut reader = work.source.chunk_of(&work.spec, &work.collection, chunk, cursor).await?;
     loop {
         if let Some((control, id, limit)) = &work.sinks {
             keep_up(control, *id, *limit).await;

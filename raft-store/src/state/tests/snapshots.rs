@@ -101,3 +101,35 @@ fn snapshots_of_an_export_are_paused_and_resumed() {
     let other = Kind::SnapshotPause(SnapshotPause { export_id: 6, paused: true });
     assert_eq!(world.refused(other).0, RefusedKind::NotFound);
 }
+
+#[test]
+fn a_loss_of_one_collection_waits_for_the_snapshot_and_has_only_that_read() {
+    let lose = |world: &mut World, detail: &str, collection: &str| {
+        let Kind::RecordGap(mut record) = gap_by(GapPolicy::Resnapshot, 1, detail, 1) else {
+            panic!()
+        };
+        record.gap.as_mut().unwrap().collection = collection.to_owned();
+        world.created(Kind::RecordGap(record));
+    };
+    let gaps = |world: &World| {
+        Vec::from_iter(
+            world.state.gaps_of(id(0)).map(|it| (it.queued, it.round, it.repair.is_empty())),
+        )
+    };
+    let mut world = World::running();
+    world.done(anchor(0, 1, Progress { snapshot: SnapshotState::Running.into(), ..at("1") }));
+    for (detail, collection) in [("1", "a"), ("2", "b"), ("3", "a"), ("4", "c")] {
+        lose(&mut world, detail, collection);
+    }
+    let (queued, open) = ((true, 0, true), (false, 0, true));
+    assert_eq!((world.shard(0).round, gaps(&world)), (0, vec![queued; 4]));
+    world.taken(read(0, SnapshotState::Complete));
+    assert_eq!(world.shard(0).scope.as_ref().unwrap().collection, "a");
+    world.taken(read(1, SnapshotState::Complete));
+    let repaired = (false, 1, false);
+    assert_eq!(gaps(&world), [repaired, (false, 2, true), repaired, queued]);
+    world.done(Kind::SnapshotCancel(SnapshotCancel { export_id: 5 }));
+    assert_eq!(gaps(&world), [repaired, open, repaired, open]);
+    world.done(repair(4, ""));
+    assert_eq!(world.shard(0).scope.as_ref().unwrap().collection, "c");
+}

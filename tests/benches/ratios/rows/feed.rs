@@ -11,8 +11,8 @@ use tidegate_connectors::sources::datagen::state_after;
 use crate::bare::{self, BareServer};
 use crate::bench::{Bench, Better, Goal, Outcome, float, require, timed};
 use crate::machine::pinned;
-use crate::node::{Node, Start, captured, generated};
-use crate::subscriber::{FeedRequest, Processing, Received, drain};
+use crate::node::{Node, Start, captured, channel, connected, generated};
+use crate::subscriber::{FeedRequest, Processing, Received, follow_over};
 use crate::workload;
 
 const BLOBS: Goal = goal("P5.blobs", "feed to bare tonic streaming 64 KiB blobs", 0.85, "MB/s");
@@ -98,7 +98,8 @@ fn request(address: &str, processing: Processing) -> FeedRequest {
 /// MB/s at which bare tonic sends so many bytes.
 pub(super) async fn blobs_rate(server: &BareServer, bytes: u64) -> Outcome<f64> {
     let address = server.address.clone();
-    let read = move || timed(async move { bare::read_blobs(&address, bytes).await });
+    let read =
+        async move || timed(bare::read_blobs(connected(channel(&address)?).await, bytes)).await;
     Ok(float(bytes) / 1e6 / pinned(CLIENT, read).await?.0)
 }
 
@@ -114,5 +115,9 @@ pub(super) async fn backlog(folder: &std::path::Path, changes: u64) -> Outcome<N
 
 /// One subscriber on the clients' core: how many seconds it took, and what it received.
 pub(super) async fn measured(request: FeedRequest) -> Outcome<(f64, Received)> {
-    pinned(CLIENT, move || timed(drain(request))).await
+    let read = async move || {
+        let node = connected(channel(&request.address)?).await;
+        timed(follow_over(node, request, |_| Ok(()))).await
+    };
+    pinned(CLIENT, read).await
 }

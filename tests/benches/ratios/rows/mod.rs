@@ -8,6 +8,7 @@ pub(crate) mod kafka;
 pub(crate) mod lag;
 pub(crate) mod lake;
 pub(crate) mod memory;
+pub(crate) mod mongodb;
 pub(crate) mod postgres;
 pub(crate) mod redis;
 pub(crate) mod shards;

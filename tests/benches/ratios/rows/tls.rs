@@ -24,7 +24,7 @@ use super::feed::{Backlog, CLIENT, DOCUMENT_BYTES, SERVER, blobs_rate};
 use crate::bare::BareServer;
 use crate::bench::{Bench, Better, Goal, Outcome, float, require, timed};
 use crate::machine::pinned;
-use crate::node::{captured, channel, generated, without_limits};
+use crate::node::{captured, channel, connected, generated, without_limits};
 
 const BACKLOG: Transfer = Transfer {
     feed: goal("TLS.feed", "feed of a backlog to bare tonic, both over TLS", "MB/s"),
@@ -36,8 +36,9 @@ const BACKLOG: Transfer = Transfer {
 const RECENT: Transfer = Transfer {
     feed: goal("TLS.feed-new", "feed from memory to bare tonic, both over TLS", "MB/s"),
     exchange: goal("TLS.exchange-new", "fetch from memory to bare tonic, both over TLS", "MB/s"),
-    changes: 90_000,
-    repeats: 30,
+    // No more fit into the memory that a node has for recent batches.
+    changes: 60_000,
+    repeats: 45,
     settings: "[limits]\nrecent-bytes = 33554432\n",
 };
 const CAPTURE: Goal = goal(
@@ -104,8 +105,10 @@ async fn transfers(bench: &mut Bench, transfer: &Transfer) -> Outcome<()> {
     let exchange = async || {
         let (address, identity) = (address.clone(), identity.clone());
         let open = opening(&address).await?;
-        let read =
-            async move || timed(fetch(channel_of_node(&address, &identity)?, open, changes)).await;
+        let read = async move || {
+            timed(fetch(connected(channel_of_node(&address, &identity)?).await, open, changes))
+                .await
+        };
         let (seconds, fetched) = pinned(CLIENT, read).await?;
         require(fetched == bytes, "a fetch delivers the same frames as a feed")?;
         Ok(float(bytes) / 1e6 / seconds)

@@ -23,7 +23,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::line::LineWriter;
-use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::{ExtendedJson, Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "the jsonl sink";
@@ -45,6 +45,8 @@ pub struct JsonlConfig {
     /// Size in bytes after which a new file is started. Default 256 MiB.
     #[serde(default = "rotate_bytes")]
     rotate_bytes: u64,
+    /// Documents from MongoDB as its extended JSON. Default: as Tidegate's JSON.
+    extended_json: Option<ExtendedJson>,
 }
 
 impl JsonlConfig {
@@ -84,7 +86,8 @@ impl SinkSettings for JsonlConfig {
                 (Target::Files(Arc::new(Mutex::new(files))), committed)
             }
         };
-        Ok(Opened { sink: Box::new(JsonlSink { shard: shard.clone(), target }), committed })
+        let sink = JsonlSink { shard: shard.clone(), target, extended: self.extended_json };
+        Ok(Opened { sink: Box::new(sink), committed })
     }
 
     async fn admits(&self, shards: &[SinkShard]) -> Result<()> {
@@ -127,6 +130,7 @@ enum Target {
 struct JsonlSink {
     shard: SinkShard,
     target: Target,
+    extended: Option<ExtendedJson>,
 }
 
 impl Sink for JsonlSink {
@@ -136,13 +140,14 @@ impl Sink for JsonlSink {
 
     fn unit(&self) -> Box<dyn Unit> {
         let (shard, target) = (self.shard.clone(), self.target.clone());
-        Box::new(JsonlUnit { shard, target, lines: Arc::default() })
+        Box::new(JsonlUnit { shard, target, extended: self.extended, lines: Arc::default() })
     }
 }
 
 struct JsonlUnit {
     shard: SinkShard,
     target: Target,
+    extended: Option<ExtendedJson>,
     lines: Arc<Lines>,
 }
 
@@ -163,7 +168,7 @@ struct Lines {
 impl Unit for JsonlUnit {
     fn add(&mut self, batch: &SinkBatch) -> Result<()> {
         let (lines, writer) =
-            (Arc::make_mut(&mut self.lines), LineWriter::new(&self.shard, batch)?);
+            (Arc::make_mut(&mut self.lines), LineWriter::new(&self.shard, batch, self.extended)?);
         for (index, (place, _)) in batch.changes().enumerate() {
             if lines.first == 0 {
                 lines.first = place.sequence;

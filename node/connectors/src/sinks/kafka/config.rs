@@ -8,7 +8,8 @@ use super::names;
 use super::properties::{self, Properties};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::tls::TlsSettings;
-use crate::kit::{Secret, is_reference};
+use crate::kit::{Secret, check_bounds, is_reference};
+use crate::sinks::ExtendedJson;
 
 /// `deploy/sinks.md` describes each setting.
 #[derive(Clone, Debug, Deserialize)]
@@ -16,12 +17,15 @@ use crate::kit::{Secret, is_reference};
 pub(super) struct KafkaConfig {
     /// `HOST:PORT`, or several with commas between them.
     pub(super) brokers: String,
-    /// May contain `{export}` and `{collection}`.
+    /// May contain `{export}`, `{database}` and `{collection}`.
     pub(super) topic: String,
     /// May contain `{export}`.
     pub(super) checkpoint_topic: String,
     pub(super) transactional_id_prefix: String,
     pub(super) value: ValueFormat,
+    /// With [`ValueFormat::Debezium`]; the next, with the others.
+    pub(super) schema: Option<bool>,
+    pub(super) extended_json: Option<ExtendedJson>,
     pub(super) delivery: Guarantee,
     pub(super) tombstones: bool,
     pub(super) on_too_large: OnTooLarge,
@@ -51,6 +55,7 @@ pub(super) struct KafkaConfig {
 pub(super) enum ValueFormat {
     Json,
     CloudEvents,
+    Debezium,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -88,6 +93,8 @@ impl Default for KafkaConfig {
             checkpoint_topic: "tidegate-checkpoints.{export}".to_owned(),
             transactional_id_prefix: "tidegate.".to_owned(),
             value: ValueFormat::Json,
+            schema: None,
+            extended_json: None,
             delivery: Guarantee::ExactlyOnce,
             tombstones: true,
             on_too_large: OnTooLarge::Stop,
@@ -129,7 +136,11 @@ impl KafkaConfig {
         if self.password.as_ref().is_some_and(|password| !is_reference(&password.0)) {
             return Err("write the password as ${env:NAME} or ${file:PATH}".into());
         }
-        names::check_template("topic", &self.topic, &[names::EXPORT, names::COLLECTION])?;
+        names::check_template(
+            "topic",
+            &self.topic,
+            &[names::EXPORT, names::DATABASE, names::COLLECTION],
+        )?;
         names::check_template("checkpoint-topic", &self.checkpoint_topic, &[names::EXPORT])?;
         let bounds = [
             ("batch-bytes", self.batch_bytes, 64 << 10, 256 << 20),
@@ -140,12 +151,22 @@ impl KafkaConfig {
             ("partitions", self.partitions.map_or(1, u64::from), 1, 10_000),
             ("replicas", self.replicas.map_or(1, u64::from), 1, 100),
         ];
-        for (name, value, least, most) in bounds {
-            if !(least..=most).contains(&value) {
-                return Err(format!("`{name}` must be from {least} to {most}"));
-            }
-        }
+        check_bounds(&bounds)?;
+        self.check_format()?;
         properties::check(&self.properties)
+    }
+
+    fn check_format(&self) -> Result<(), &'static str> {
+        match self.value == ValueFormat::Debezium {
+            true if !self.topic.contains(names::COLLECTION) => {
+                Err("Debezium's keys do not name their collection; put {collection} into `topic`")
+            }
+            true if self.extended_json.is_some() => {
+                Err("value = \"debezium\" has its own JSON; remove `extended-json`")
+            }
+            false if self.schema.is_some() => Err("`schema` needs value = \"debezium\""),
+            _ => Ok(()),
+        }
     }
 
     /// Unless `tls` says otherwise, a password or a certificate implies encryption.

@@ -103,7 +103,7 @@ impl Owner {
     /// The topic of each of `collections`, created if necessary.
     pub(super) fn topics_of(&self, collections: BTreeSet<String>) -> Result<Vec<(String, Topic)>> {
         let mut known = lock(&self.topics);
-        let name = |collection: &String| names::topic(&self.config, &self.shard.export, collection);
+        let name = |collection: &String| names::topic(&self.config, &self.shard, collection);
         let new: Vec<_> = collections.iter().filter(|it| !known.contains_key(*it)).collect();
         if !new.is_empty() {
             let names = new.iter().copied().map(name).collect();

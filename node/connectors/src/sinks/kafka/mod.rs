@@ -12,6 +12,7 @@ mod check;
 mod checkpoint;
 mod client;
 mod config;
+mod debezium;
 mod errors;
 mod fence;
 mod names;
@@ -27,10 +28,10 @@ use std::time::Duration;
 use tidegate_proto::v1::{Check, Operation};
 use tonic::async_trait;
 
-use self::config::KafkaConfig;
+use self::config::{KafkaConfig, ValueFormat};
 use self::fence::Owner;
 use self::records::Records;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, compute, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
@@ -67,6 +68,17 @@ impl SinkSettings for KafkaConfig {
         let config = self.clone();
         let checks = blocking(SYSTEM, move || Ok(check::check(&config))).await;
         checks.unwrap_or_else(|error| vec![check_result("kafka", Err(error.to_string()))])
+    }
+
+    fn suits(&self, source: &str) -> Result<()> {
+        let needs_mongodb =
+            self.value == ValueFormat::Debezium || self.topic.contains(names::DATABASE);
+        if needs_mongodb && source != "mongodb" {
+            let why =
+                "value = \"debezium\" and {database} in a topic are for the source mongodb only";
+            return Err(Error::new(ErrorKind::Config, why));
+        }
+        Ok(())
     }
 
     async fn answers(&self) -> bool {

@@ -4,9 +4,11 @@
 use serde_json::json;
 
 use super::config::KafkaConfig;
+use crate::bson::namespace;
 use crate::sinks::SinkShard;
 
 pub(super) const EXPORT: &str = "{export}";
+pub(super) const DATABASE: &str = "{database}";
 pub(super) const COLLECTION: &str = "{collection}";
 /// Kafka's limit for the name of a topic.
 const NAME_BYTES_MAX: usize = 249;
@@ -24,8 +26,13 @@ pub(super) fn check_template(setting: &str, template: &str, known: &[&str]) -> R
     ))
 }
 
-pub(super) fn topic(config: &KafkaConfig, export: &str, collection: &str) -> String {
-    legal(config.topic.replace(EXPORT, export).replace(COLLECTION, collection))
+/// In a whole deployment, `{collection}` includes the database unless that has a place of its own.
+pub(super) fn topic(config: &KafkaConfig, shard: &SinkShard, collection: &str) -> String {
+    let (database, within) = namespace(&shard.shard, collection);
+    let collection = if config.topic.contains(DATABASE) { within } else { collection };
+    let template = config.topic.replace(EXPORT, &shard.export);
+    let parts = template.split(DATABASE).map(|part| part.replace(COLLECTION, collection));
+    legal(Vec::from_iter(parts).join(database))
 }
 
 pub(super) fn checkpoint_topic(config: &KafkaConfig, export: &str) -> String {

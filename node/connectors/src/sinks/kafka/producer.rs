@@ -102,7 +102,7 @@ impl Producer {
         last: BaseRecord<'_, [u8], [u8]>,
     ) -> Result<i64> {
         let end = Instant::now() + self.commit_timeout;
-        self.begin()?;
+        self.begin(end)?;
         let sent = self.send(records, end).and_then(|()| self.send([last], end));
         if sent.is_err() {
             self.abort();
@@ -123,11 +123,14 @@ impl Producer {
     /// The request that commits does not say which transaction it means. If it was sent twice, the
     /// first may arrive late and commit a part of the next one (KAFKA-17754). So no transaction
     /// follows a broken connection: a new producer's epoch has the late request refused.
-    fn begin(&self) -> Result<()> {
+    fn begin(&self, end: Instant) -> Result<()> {
         if !self.is_transactional {
             return Ok(());
         }
-        self.poll();
+        // No record is in flight, so only events count. One that is left may report the break.
+        while self.client.in_flight_count() > 0 {
+            self.wait(end)?;
+        }
         if self.events().disconnected.load(Ordering::Relaxed) {
             return Err(Error::new(ErrorKind::Unavailable, "a connection to Kafka has broken"));
         }
@@ -186,7 +189,7 @@ impl Producer {
         }
     }
 
-    /// Takes all events that are waiting; they count as in flight.
+    /// Takes the events that are waiting, which count as in flight. May leave some if others arrive.
     fn poll(&self) {
         let mut before = i32::MAX;
         while std::mem::replace(&mut before, self.client.in_flight_count()) != before {

@@ -1,19 +1,18 @@
 //! Changes as records: key, value and headers.
 
-use std::io::Write as _;
-
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::BaseRecord;
 use tidegate_proto::Key;
+use tidegate_proto::document::{self, write_string};
 use tidegate_proto::v1::{Change, Operation};
-use time::OffsetDateTime;
 
 use super::config::{KafkaConfig, OnTooLarge, ValueFormat};
+use super::debezium::Envelopes;
 use super::names::COLLECTION;
 use super::topics::Topic;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{operation_name, path_part};
-use crate::sinks::line::{LineWriter, push_number, push_string};
+use crate::sinks::line::{LineWriter, push_number};
 use crate::sinks::{ChangeId, SinkBatch, SinkShard};
 
 /// At least what headers, except for the shard's name, and Kafka's framing add to key and value.
@@ -47,6 +46,7 @@ struct Record {
     value: usize,
     end: usize,
     operation: &'static str,
+    looked_up: bool,
     id: ChangeId,
     /// 0 if unknown.
     committed_ms: i64,
@@ -61,11 +61,15 @@ impl Records {
         batches: Vec<SinkBatch>,
     ) -> Result<Self> {
         let source = [&shard.export, &shard.uid, &shard.shard].map(|it| path_part(it)).join("/");
-        let (mut chunks, mut buffer) = (Vec::new(), Vec::new());
+        let mut chunks = Vec::new();
         for batch in batches {
-            let (lines, source) = (LineWriter::new(shard, &batch)?, source.as_str());
-            let encoder = Encoder { config, shard, source, topics: &topics, batch: &batch, lines };
-            chunks.push(encoder.chunk(&mut buffer)?);
+            let lines = LineWriter::new(shard, &batch, config.extended_json)?;
+            let envelopes = (config.value == ValueFormat::Debezium)
+                .then(|| Envelopes::new(shard, &batch, config.schema == Some(true)))
+                .transpose()?;
+            let (source, topics, batch) = (source.as_str(), topics.as_slice(), &batch);
+            let encoder = Encoder { config, shard, source, topics, batch, lines, envelopes };
+            chunks.push(encoder.chunk()?);
         }
         Ok(Self { shard: shard.shard.clone(), format: config.value, topics, chunks })
     }
@@ -88,7 +92,9 @@ impl Records {
 
     /// With the copy that the library holds during a commit.
     pub(super) fn memory_bytes(&self) -> u64 {
-        let size = |chunk: &Chunk| 2 * chunk.bytes.len() + chunk.records.len() * LIBRARY_BYTES;
+        let size = |chunk: &Chunk| {
+            chunk.bytes.capacity() + chunk.bytes.len() + chunk.records.len() * LIBRARY_BYTES
+        };
         self.chunks.iter().map(size).sum::<usize>() as u64
     }
 
@@ -103,6 +109,7 @@ impl Records {
             ("tidegate.sequence", Some(sequence.format(id.sequence))),
             ("tidegate.part", (id.part > 0).then(|| part.format(id.part))),
             ("tidegate.committed_ms", (committed_ms != 0).then(|| time.format(committed_ms))),
+            ("tidegate.looked_up", record.looked_up.then_some("true")),
             ("content-type", is_event.then_some("application/cloudevents+json")),
         ];
         let set = all.into_iter().filter(|(_, value)| value.is_some());
@@ -119,11 +126,13 @@ struct Encoder<'a> {
     topics: &'a [(String, Topic)],
     batch: &'a SinkBatch,
     lines: LineWriter<'a>,
+    envelopes: Option<Envelopes<'a>>,
 }
 
 impl Encoder<'_> {
-    fn chunk(&self, buffer: &mut Vec<u8>) -> Result<Chunk> {
-        buffer.clear();
+    fn chunk(&self) -> Result<Chunk> {
+        let mut bytes =
+            Vec::with_capacity(usize::try_from(self.batch.memory_bytes() * 3 / 2).unwrap_or(0));
         let changes = &self.batch.batch.changes;
         let shares_topic = !self.config.topic.contains(COLLECTION);
         let mut records = Vec::with_capacity(changes.len());
@@ -131,23 +140,26 @@ impl Encoder<'_> {
             if change.operation() == Operation::Gap {
                 continue;
             }
-            let record = self.record(index, shares_topic, buffer)?;
+            let record = self.record(index, shares_topic, &mut bytes)?;
             records.push(record);
             if change.operation() == Operation::Delete && self.config.tombstones {
                 records.push(Record { end: record.value, ..record });
             }
         }
-        Ok(Chunk { bytes: buffer.clone(), records })
+        Ok(Chunk { bytes, records })
     }
 
     fn record(&self, index: usize, shares_topic: bool, out: &mut Vec<u8>) -> Result<Record> {
         let (change, id) = (&self.batch.batch.changes[index], self.batch.place(index));
         let collection = self.batch.batch.collection(change)?;
         let topic = self.topics.partition_point(|(other, _)| other.as_str() < collection);
-        let key = out.len();
-        write_key(change, shares_topic.then_some(collection), out)?;
+        let (key, name) = (out.len(), &self.topics[topic].1.name);
+        match &self.envelopes {
+            Some(envelopes) => envelopes.key(change, name, out)?,
+            None => write_key(change, shares_topic.then_some(collection), out)?,
+        }
         let value = out.len();
-        self.value(index, None, out)?;
+        self.value(index, name, None, out)?;
         let bytes = out.len() - key + self.shard.shard.len() + OVERHEAD_BYTES;
         if bytes > self.topics[topic].1.message_bytes {
             if self.config.on_too_large == OnTooLarge::Stop {
@@ -155,18 +167,28 @@ impl Encoder<'_> {
             }
             tracing::warn!(sequence = id.sequence, bytes, "too large for Kafka; writing a note");
             out.truncate(value);
-            self.value(index, Some(bytes), out)?;
+            self.value(index, name, Some(bytes), out)?;
         }
         let (operation, committed_ms) = (operation_name(change.operation())?, change.committed_ms);
-        Ok(Record { topic, key, value, end: out.len(), operation, id, committed_ms })
+        let looked_up = change.details.as_ref().is_some_and(|details| details.looked_up);
+        Ok(Record { topic, key, value, end: out.len(), operation, looked_up, id, committed_ms })
     }
 
     /// With `too_large`, that size takes the place of the documents.
-    fn value(&self, index: usize, too_large: Option<usize>, out: &mut Vec<u8>) -> Result<()> {
+    fn value(
+        &self,
+        index: usize,
+        topic: &str,
+        too_large: Option<usize>,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
         if self.config.value == ValueFormat::Json {
             return self.lines.write_object(index, too_large, out);
         }
         let (change, id) = (&self.batch.batch.changes[index], self.batch.place(index));
+        if let Some(envelopes) = &self.envelopes {
+            return envelopes.value(change, topic, too_large, out);
+        }
         out.extend_from_slice(br#"{"specversion":"1.0","id":""#);
         push_number(id.sequence, out);
         if id.part > 0 {
@@ -192,7 +214,7 @@ impl Encoder<'_> {
 fn write_key(change: &Change, collection: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
     if let Some(collection) = collection {
         out.extend_from_slice(br#"{"collection":"#);
-        push_string(collection, out);
+        write_string(collection, out);
         out.extend_from_slice(br#","key":"#);
     }
     let written = Key::from_bytes(change.key.clone()).write_json(out);
@@ -203,11 +225,13 @@ fn write_key(change: &Change, collection: Option<&str>, out: &mut Vec<u8>) -> Re
 
 /// The attribute `time`, unless RFC 3339 cannot express it.
 fn write_time(ms: i64, out: &mut Vec<u8>) {
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).ok();
-    let Some(at) = at.filter(|at| (0..=9999).contains(&at.year())) else { return };
-    let (date, (hour, minute, second, milli)) = (at.date(), at.to_hms_milli());
-    // Writing to memory cannot fail.
-    drop(write!(out, r#","time":"{date}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z""#));
+    let start = out.len();
+    out.extend_from_slice(br#","time":""#);
+    if document::write_time(ms.saturating_mul(1000), out) {
+        out.splice(out.len() - "000Z".len().., *br#"Z""#);
+    } else {
+        out.truncate(start);
+    }
 }
 
 fn too_large(id: ChangeId, bytes: usize, Topic { name, message_bytes }: &Topic) -> Error {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{Secret, resolve};
+use crate::sinks::ExtendedJson;
 
 /// What errors call the settings.
 pub(super) const SECTION: &str = "[[sink]] of kind \"lake\"";
@@ -20,6 +21,8 @@ pub struct LakeConfig {
     /// The form of documents in data files. Default `variant`.
     #[serde(default)]
     pub(super) documents: DocumentForm,
+    /// Documents from MongoDB as its extended JSON. Default: as Tidegate's JSON.
+    pub(super) extended_json: Option<ExtendedJson>,
     /// Size of captured changes in bytes after which files are written without waiting for
     /// `delay-ms`. Default 64 MiB; 64 KiB to 1 GiB.
     #[serde(default = "target_file_bytes")]
@@ -110,6 +113,9 @@ impl LakeConfig {
     pub(super) fn validate(&self) -> Result<()> {
         if !(64 << 10..=1 << 30).contains(&self.target_file_bytes) {
             return Err(refuse("target-file-bytes must be from 65536 to 1073741824"));
+        }
+        if self.extended_json.is_some() && self.documents != DocumentForm::Json {
+            return Err(refuse("extended-json needs documents = \"json\""));
         }
         let (access, secret) = (self.access_key.is_some(), self.secret_key.is_some());
         match self.location()? {

@@ -19,6 +19,7 @@ use super::config::{Compression, DocumentForm};
 use super::form::Form;
 use super::rows::{Rows, schema};
 use crate::error::{Error, ErrorKind, Result};
+use crate::sinks::ExtendedJson;
 use crate::sinks::SinkBatch;
 
 /// A row group is written once it has this many bytes or rows.
@@ -33,6 +34,7 @@ pub(super) struct FileSettings {
     /// How pages are compressed.
     pub(super) compression: Compression,
     pub(super) documents: DocumentForm,
+    pub(super) extended_json: Option<ExtendedJson>,
     /// Whether stable fields of variants get columns.
     pub(super) shred: bool,
 }
@@ -123,7 +125,7 @@ impl FileEncoder {
                         Form::Variant(rows.profile()?.schema())
                     }
                     DocumentForm::Variant => Form::Variant(None),
-                    DocumentForm::Json => Form::Json,
+                    DocumentForm::Json => Form::Json(self.settings.extended_json),
                 };
                 vacant.insert(Writer::open(form, self.settings.compression)?)
             }

@@ -6,9 +6,10 @@ use arrow::array::{ArrayRef, StringBuilder};
 use arrow::datatypes::{DataType, Field};
 use arrow::error::ArrowError;
 use parquet::variant::VariantType;
-use tidegate_proto::document::{self, DocumentError};
+use tidegate_proto::document::{Dictionary, DocumentError, Part};
 
 use super::columns::{Documents, Names};
+use crate::sinks::json::{ExtendedJson, write_document};
 
 /// The form of a file's columns of documents.
 #[derive(Clone, Debug)]
@@ -16,7 +17,7 @@ pub(super) enum Form {
     /// Variants, with columns for the fields of this struct, if any.
     Variant(Option<DataType>),
     /// JSON as in every other sink: numbers are exact, and types that JSON lacks are tagged.
-    Json,
+    Json(Option<ExtendedJson>),
 }
 
 /// Builds a column of documents.
@@ -26,6 +27,7 @@ pub(super) enum Column {
         texts: StringBuilder,
         /// The text of one document. Its memory is reused.
         text: Vec<u8>,
+        extended: Option<ExtendedJson>,
     },
 }
 
@@ -34,7 +36,7 @@ impl Form {
     pub(super) fn plain(&self) -> Self {
         match self {
             Self::Variant(_) => Self::Variant(None),
-            Self::Json => Self::Json,
+            Self::Json(extended) => Self::Json(*extended),
         }
     }
 
@@ -53,9 +55,11 @@ impl Column {
     pub(super) fn new(form: &Form, rows: usize) -> Result<Self, ArrowError> {
         Ok(match form {
             Form::Variant(shape) => Self::Variant(Documents::new(shape.as_ref(), rows)?),
-            Form::Json => {
-                Self::Json { texts: StringBuilder::with_capacity(rows, 0), text: Vec::new() }
-            }
+            &Form::Json(extended) => Self::Json {
+                texts: StringBuilder::with_capacity(rows, 0),
+                text: Vec::new(),
+                extended,
+            },
         })
     }
 
@@ -66,6 +70,7 @@ impl Column {
         dictionary: &'a [u8],
         names: &mut Option<Names<'a>>,
         value: &[u8],
+        layout: &[u8],
     ) -> Result<(), DocumentError> {
         match self {
             Self::Variant(column) => {
@@ -75,9 +80,11 @@ impl Column {
                 };
                 column.push(names, value)
             }
-            Self::Json { texts, text } => {
+            Self::Json { texts, text, extended } => {
                 text.clear();
-                document::write_json(dictionary, value, text)?;
+                let document = Part::new(Dictionary::parse(dictionary)?, value);
+                write_document(document, layout, *extended, text)
+                    .map_err(|_| DocumentError::Corrupt("it has no JSON"))?;
                 let text = str::from_utf8(text);
                 texts.append_value(text.map_err(|_| DocumentError::Corrupt("not UTF-8"))?);
                 Ok(())

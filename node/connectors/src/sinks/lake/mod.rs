@@ -72,6 +72,7 @@ impl SinkSettings for LakeConfig {
         let settings = FileSettings {
             compression: self.compression,
             documents: self.documents,
+            extended_json: self.extended_json,
             shred: self.shred,
         };
         let delay = Duration::from_millis(self.delay_ms);

@@ -19,6 +19,7 @@ use super::form::{Column, Form};
 use super::shred::Profile;
 use crate::error::{Error, Result};
 use crate::kit::operation_name;
+use crate::sinks::json::layouts;
 use crate::sinks::{ChangeId, SinkBatch};
 
 /// The changes of a row group. They are not copied out of their batches.
@@ -213,16 +214,17 @@ impl Columns {
         dictionaries: &mut Dictionaries<'a>,
     ) -> Result<()> {
         let Dictionaries { batch, documents, befores } = dictionaries;
-        for (column, value, number, known) in [
-            (&mut self.documents, &change.document, change.dictionary, documents),
-            (&mut self.befores, &change.before, change.before_dictionary, befores),
+        let [after, before] = layouts(change);
+        for (column, value, number, known, layout) in [
+            (&mut self.documents, &change.document, change.dictionary, documents, after),
+            (&mut self.befores, &change.before, change.before_dictionary, befores, before),
         ] {
             if value.is_empty() {
                 column.push_none();
                 continue;
             }
             let bytes = batch.dictionary(number)?;
-            let pushed = column.push(bytes, &mut known[number as usize], value);
+            let pushed = column.push(bytes, &mut known[number as usize], value, layout);
             pushed.map_err(|_| bad_document(sequence))?;
         }
         Ok(())

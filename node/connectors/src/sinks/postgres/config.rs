@@ -7,7 +7,8 @@ use serde::Deserialize;
 use super::names;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::tls::TlsSettings;
-use crate::kit::{Secret, is_reference, resolve};
+use crate::kit::{Secret, check_bounds, is_reference, resolve};
+use crate::sinks::ExtendedJson;
 
 /// What errors call the settings.
 pub(super) const SECTION: &str = "[[sink]] of kind \"postgres\"";
@@ -44,6 +45,8 @@ pub struct PostgresConfig {
     /// How changes are written. Default `upsert`.
     #[serde(default)]
     pub(super) mode: Mode,
+    /// Documents from MongoDB as its extended JSON. Default: as Tidegate's JSON.
+    pub(super) extended_json: Option<ExtendedJson>,
     /// Parts of documents that get columns of their own.
     #[serde(default)]
     pub(super) columns: Vec<Column>,
@@ -214,11 +217,7 @@ impl PostgresConfig {
             ("connect-timeout-ms", self.connect_timeout_ms, 100, 600_000),
             ("statement-timeout-ms", self.statement_timeout_ms, 1_000, 3_600_000),
         ];
-        for (key, value, min, max) in bounds {
-            if !(min..=max).contains(&value) {
-                return Err(refuse(&format!("{key} must be from {min} to {max}")));
-            }
-        }
+        check_bounds(&bounds).map_err(|why| refuse(&why))?;
         // An unused `ca-file` has always been accepted.
         let ca_file = self.ca_file.as_deref().filter(|_| self.tls);
         let needed = (!self.tls).then_some("tls = true");

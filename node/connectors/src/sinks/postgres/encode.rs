@@ -10,6 +10,7 @@ use super::convert;
 use super::layout::{Cell, Layout};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
+use crate::sinks::json::{layouts, write_document};
 use crate::sinks::{ChangeId, SinkBatch};
 
 const HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -95,8 +96,10 @@ impl<'a> Encoder<'a> {
                 let key = stored_key(&change.key);
                 self.bytes(&key);
             }
-            Cell::Document => self.json(after, "document")?,
-            Cell::Before => self.json(from.documents.before(change)?, "before")?,
+            Cell::Document => self.json(after, layouts(change)[0], "document")?,
+            Cell::Before => {
+                self.json(from.documents.before(change)?, layouts(change)[1], "before")?;
+            }
             Cell::Declared(column) | Cell::Inferred(column) => self.part(column, after)?,
             Cell::Shard => self.bytes(&self.shard.to_be_bytes()),
             Cell::Sequence => self.bytes(&whole(place.sequence)?.to_be_bytes()),
@@ -138,14 +141,14 @@ impl<'a> Encoder<'a> {
     }
 
     /// Writes a document, or an object with its JSON as text if `jsonb` would refuse it.
-    fn json(&mut self, document: Option<Part<'_>>, name: &str) -> Result<()> {
+    fn json(&mut self, document: Option<Part<'_>>, layout: &[u8], name: &str) -> Result<()> {
         let Some(document) = document else {
             self.out.extend_from_slice(&NULL);
             return Ok(());
         };
         let start = self.open();
         self.out.push(convert::JSONB_VERSION);
-        document.write_json(&mut self.out).map_err(|error| corrupt("a document").because(error))?;
+        write_document(document, layout, self.layout.extended_json, &mut self.out)?;
         if convert::has_nul(&self.out[start + 5..]) {
             self.json.clear();
             self.json.extend_from_slice(&self.out[start + 5..]);

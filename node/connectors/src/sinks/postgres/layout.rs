@@ -3,7 +3,7 @@
 use super::config::{Column, Mode, PostgresConfig};
 use super::names::{constant, quoted};
 use super::staging::{self, Capacity};
-use crate::sinks::SinkShard;
+use crate::sinks::{ExtendedJson, SinkShard};
 
 /// The beginning of the comment that names a table's owner.
 pub(super) const OWNER_PREFIX: &str = "tidegate: export ";
@@ -84,6 +84,7 @@ impl Cell {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) mode: Mode,
+    pub(super) extended_json: Option<ExtendedJson>,
     /// The owner that is named in the comment of [`Cell::Shard`], if keys of two owners could
     /// collide.
     pub(super) owner: Option<String>,
@@ -106,7 +107,7 @@ impl Layout {
         let name = |text: &str| serde_json::Value::from(text);
         let owner = format!("{OWNER_PREFIX}{}, sink {}", name(&shard.export), name(&shard.sink));
         let owner = (config.mode == Mode::Upsert).then_some(owner);
-        Self { mode: config.mode, owner, cells }
+        Self { mode: config.mode, extended_json: config.extended_json, owner, cells }
     }
 
     /// A copy with inferred columns after the declared ones.
@@ -115,7 +116,12 @@ impl Layout {
         let index = cells.iter().position(|cell| matches!(cell, Cell::KeyBytes));
         let index = index.expect("every table has the key");
         cells.splice(index..index, inferred.into_iter().map(Cell::Inferred));
-        Self { mode: self.mode, owner: self.owner.clone(), cells }
+        Self {
+            mode: self.mode,
+            extended_json: self.extended_json,
+            owner: self.owner.clone(),
+            cells,
+        }
     }
 
     /// A copy for a history in which a change may have several rows.
@@ -123,7 +129,12 @@ impl Layout {
         let mut cells = self.cells.clone();
         let index = cells.iter().position(|cell| matches!(cell, Cell::Sequence));
         cells.insert(index.map_or(0, |at| at + 1), Cell::Part);
-        Self { mode: self.mode, owner: self.owner.clone(), cells }
+        Self {
+            mode: self.mode,
+            extended_json: self.extended_json,
+            owner: self.owner.clone(),
+            cells,
+        }
     }
 
     fn has_parts(&self) -> bool {

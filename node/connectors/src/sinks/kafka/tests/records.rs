@@ -1,13 +1,19 @@
 //! What consumers find in the topics.
 
+use mongodb::bson::rawdoc;
 use serde_json::{Value, json};
+use tidegate_proto::v1::Details;
+use tidegate_proto::{BatchBuilder, Draft, Frame, Key};
 
 use super::*;
+use crate::bson::{Converter, Document};
+use crate::sinks::contract::batch_of;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_have_what_the_manual_says() {
     let broker = Kafka::start(KafkaOptions::default()).await;
     a_change_has_key_value_and_headers(&broker).await;
+    an_update_has_its_details(&broker).await;
     a_cloud_event_wraps_the_change(&broker).await;
     keys_are_partitioned_as_in_java(&broker).await;
     collections_are_never_mixed_up(&broker).await;
@@ -52,6 +58,38 @@ async fn a_change_has_key_value_and_headers(broker: &Kafka) {
     assert_eq!(case.records("items"), [written.clone(), deleted.clone()]);
 }
 
+/// An update of the key `k` that was looked up. Its document and its description are both `{a: text}`.
+fn from_mongodb(text: &str) -> Frame {
+    let (mut converter, mut out) = (Converter::default(), BatchBuilder::default());
+    converter.convert(Document::new(rawdoc! { "a": text }.as_bytes()).unwrap()).unwrap();
+    let (dictionary, value) = converter.variant();
+    out.push(&Draft {
+        operation: Operation::Update,
+        collection: "items",
+        key: Key::string("k").unwrap().as_bytes(),
+        document: Some((dictionary, value)),
+        before: None,
+        committed_ms: 1,
+    });
+    let [update_dictionary, update, layout, update_layout] =
+        [dictionary, value, converter.layout(), converter.layout()].map(|it| it.to_vec().into());
+    let details =
+        Details { update_dictionary, update, layout, update_layout, ..Details::default() };
+    out.attach(&Details { looked_up: true, ..details });
+    batch_of(&out, 1)
+}
+
+async fn an_update_has_its_details(broker: &Kafka) {
+    let case = Case::new(broker, "");
+    case.deliver(&from_mongodb("b")).await.unwrap();
+    let record = &case.records("items")[0];
+    assert_eq!(
+        [&value(record)["update"], &value(record)["looked_up"]],
+        [&json!({"a": "b"}), &json!(true)]
+    );
+    assert_eq!(record.headers["tidegate.looked_up"], "true");
+}
+
 async fn a_cloud_event_wraps_the_change(broker: &Kafka) {
     let case = Case::new(broker, "value = 'cloudevents'");
     case.deliver(&changes(1, &[("a", None)])).await.unwrap();
@@ -93,7 +131,7 @@ async fn collections_are_never_mixed_up(broker: &Kafka) {
     }
     let together = broker.read("shared");
     for (index, collection) in collections.into_iter().enumerate() {
-        let alone = broker.read(&names::topic(&own.config, "orders", collection));
+        let alone = broker.read(&names::topic(&own.config, &shard(1), collection));
         assert_eq!(
             alone.iter().map(|it| value(it)["collection"].clone()).collect::<Vec<_>>(),
             [collection]
@@ -114,6 +152,15 @@ async fn a_change_over_the_limit_stops_or_leaves_a_note(broker: &Kafka) {
     let note = value(&case.records("items")[1]);
     assert_eq!((&note["key"], note.get("document")), (&json!("large"), None));
     assert!(note["too_large"].as_u64().unwrap() > 3 << 20);
+
+    let case = Case::new(broker, "on-too-large = 'note'\nvalue = 'debezium'");
+    case.deliver(&from_mongodb(&"x".repeat(3 << 20))).await.unwrap();
+    let note = value(&case.records("items")[0]);
+    assert!(
+        note["after"].as_str().unwrap().starts_with(r#"{"_id": "k","$too_large": 31"#),
+        "{note}"
+    );
+    assert_refused(case.config.suits("redis"), ErrorKind::Config, &["mongodb only"]);
 
     let case = Case::new(broker, "topic-properties.max.message.bytes = 4000000");
     case.deliver(&frame).await.unwrap();

@@ -11,12 +11,15 @@ fn read(settings: &str) -> Result<KafkaConfig> {
 #[test]
 fn wrong_settings_are_refused_with_their_remedy() {
     for (settings, words) in [
-        ("topic = '{table}'", "{export}, {collection}"),
+        ("topic = '{table}'", "{database}, {collection}"),
         ("checkpoint-topic = '{collection}'", "`checkpoint-topic`"),
         ("delivery = 'exactly_once'", "did you mean `exactly-once`"),
         ("user = 'a'", "both `user` and `password`"),
         ("user = 'a'\npassword = 'open'", "${env:NAME}"),
         ("tls = false\nca-file = 'a'", "tls = true"),
+        ("schema = true", "needs value"),
+        ("value = 'debezium'\ntopic = 'all'", "{collection}"),
+        ("value = 'debezium'\nextended-json = 'relaxed'", "its own JSON"),
         ("partitions = 0", "from 1 to"),
         ("properties.sasl.password = 'open'", "${env:NAME}"),
         ("properties.acks = 1", "all or -1"),
@@ -58,5 +61,14 @@ fn stored_names_stay_as_they_are() {
     assert_eq!(names::checkpoint_key(&config, &shard(1)), key);
     assert_eq!(names::checkpoint_topic(&config, "shop"), "tidegate-checkpoints.shop");
     assert_eq!(names::transactional_id(&config, &shard(1)), "tidegate.orders.0f1f7c48de4d491f");
-    assert_eq!(names::topic(&config, "shop", "a b"), "shop.a_b-0c6a7ff1825a1538");
+    let topic = |template: &str, name: &str, collection| {
+        let mut config = config.clone();
+        config.topic = template.to_owned();
+        let shard = SinkShard { export: "shop".into(), shard: name.into(), ..shard(1) };
+        names::topic(&config, &shard, collection)
+    };
+    assert_eq!(topic(&config.topic, "0", "a b"), "shop.a_b-0c6a7ff1825a1538");
+    assert_eq!(topic("{database}-{collection}", "eu", "a.b"), "eu-a.b");
+    assert_eq!(topic("{database}-{collection}", "all.databases", "eu.a.b"), "eu-a.b");
+    assert_eq!(topic("{collection}", "all.databases", "eu.a"), "eu.a");
 }
