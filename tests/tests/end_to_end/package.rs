@@ -147,6 +147,7 @@ async fn cargo_installs_the_programs_from_a_repository() {
     let mut clone = Command::new("git");
     clone.args(["clone", "--quiet"]).arg(root).arg(at("tidegate"));
     stdout_of(clone).unwrap();
+    let version = commit_new_version(&at("tidegate"));
     // With the settings of this build: an installation from an address looks for none. Elsewhere than
     // here, where they would be found a second time, and all libraries built again for it.
     let cargo = |command: &str| {
@@ -173,7 +174,21 @@ async fn cargo_installs_the_programs_from_a_repository() {
     stdout_of(install).unwrap();
     let mut installed = Command::new(at("installed/bin/tidegate"));
     installed.arg("--version");
-    assert!(stdout_of(installed).unwrap().starts_with("tidegate "));
+    assert_eq!(stdout_of(installed).unwrap().trim(), format!("tidegate {version}"));
+}
+
+/// Cargo does not look for changes in what it has checked out itself, so it would reuse what an earlier
+/// commit of the same version has left in the build folder.
+fn commit_new_version(clone: &Path) -> String {
+    let mut script = Command::new("sh");
+    script.current_dir(clone).arg("-ec").arg(
+        r#"commit=$(git rev-parse --short HEAD)
+        sed -i "/^version = /s/\"$/+$commit\"/" Cargo.toml
+        sed -i "/^name = \"tidegate-/{n;s/\"$/+$commit\"/}" Cargo.lock
+        git -c user.name=test -c user.email=test@localhost commit --no-gpg-sign -qam version
+        printf $commit"#,
+    );
+    format!("{}+{}", env!("CARGO_PKG_VERSION"), stdout_of(script).unwrap())
 }
 
 /// Waits until the document of [`MAIN_JOB`] is at both sinks, below `folder`.
