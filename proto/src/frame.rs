@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
 use prost::Message as _;
 
 use crate::ids::{Epoch, Sequence};
@@ -225,7 +226,10 @@ impl fmt::Debug for Frame {
 }
 
 fn checksum_of(frame: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&frame[..28]), &frame[HEADER_BYTES..])
+    let mut crc32c = Digest::new(CrcAlgorithm::Crc32Iscsi);
+    crc32c.update(&frame[..28]);
+    crc32c.update(&frame[HEADER_BYTES..]);
+    u32::try_from(crc32c.finalize()).expect("it has 32 bits")
 }
 
 /// Why bytes are not a frame. Stored or sent bytes, never a caller's mistake.
@@ -288,6 +292,17 @@ mod tests {
     fn frame(codec: Codec) -> Frame {
         let batch = ChangeBatch { collections: vec!["orders".repeat(40)], ..Default::default() };
         Frame::pack(Epoch(3), Sequence(7), 0, &batch.encode_to_vec(), codec)
+    }
+
+    /// The library takes other paths for other lengths and alignments.
+    #[test]
+    fn the_checksum_is_crc32c() {
+        let bytes: Vec<_> = (0..=250).cycle().take(300_000).collect();
+        for length in (HEADER_BYTES..3_000).chain([65_536, 262_147]) {
+            let frame = &bytes[length % 61..][..length];
+            let covered = [&frame[..28], &frame[HEADER_BYTES..]].concat();
+            assert_eq!(checksum_of(frame), crc32c::crc32c(&covered), "{length}");
+        }
     }
 
     #[test]

@@ -24,6 +24,10 @@ use clap::Parser;
 use crate::bench::{Bench, Outcome};
 use crate::report::Report;
 
+/// That of a node, since some rows run its sinks here.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// All rows, in the order in which they run.
 const ROWS: [&str; 16] = [
     "SPOOL", "P1", "P2", "P3", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "P15",
