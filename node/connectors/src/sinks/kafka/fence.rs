@@ -40,6 +40,8 @@ pub(super) struct Owner {
     checkpoint_key: String,
     /// By collection: those that are known to exist.
     topics: Mutex<BTreeMap<String, Topic>>,
+    /// Locked while the brokers are asked about topics, so that the next unit does not ask again.
+    preparing: Mutex<()>,
     /// Locked during a commit.
     written: Mutex<Written>,
 }
@@ -62,6 +64,7 @@ impl Owner {
             checkpoint_topic: names::checkpoint_topic(&config, &shard.export),
             checkpoint_key: names::checkpoint_key(&config, &shard),
             topics: Mutex::default(),
+            preparing: Mutex::default(),
             written: Mutex::default(),
             config,
             shard,
@@ -100,26 +103,30 @@ impl Owner {
         }
     }
 
-    /// The topic of each of `collections`, created if necessary.
-    pub(super) fn topics_of(&self, collections: BTreeSet<String>) -> Result<Vec<(String, Topic)>> {
-        let mut known = lock(&self.topics);
+    /// The topic of each of `collections`; `None` until [`Owner::prepare`] was called for all.
+    pub(super) fn topics_of(&self, collections: &BTreeSet<String>) -> Option<Vec<(String, Topic)>> {
+        let known = lock(&self.topics);
+        collections.iter().map(|it| Some((it.clone(), known.get(it)?.clone()))).collect()
+    }
+
+    /// Finds or creates the topics of `collections`.
+    pub(super) fn prepare(&self, collections: &BTreeSet<String>) -> Result<()> {
+        let _turn = lock(&self.preparing);
         let name = |collection: &String| names::topic(&self.config, &self.shard, collection);
-        let new: Vec<_> = collections.iter().filter(|it| !known.contains_key(*it)).collect();
+        let new: Vec<_> =
+            collections.iter().filter(|it| !lock(&self.topics).contains_key(*it)).collect();
         if !new.is_empty() {
             let names = new.iter().copied().map(name).collect();
             let topics = Topics::new(&self.config, &self.producer);
             let ready = topics.prepare_for_changes(&names, &self.checkpoint_topic)?;
-            known.extend(new.into_iter().map(|it| (it.clone(), ready[&name(it)].clone())));
+            lock(&self.topics)
+                .extend(new.into_iter().map(|it| (it.clone(), ready[&name(it)].clone())));
         }
-        let with_topic = |collection: String| {
-            let topic = known[&collection].clone();
-            (collection, topic)
-        };
-        Ok(collections.into_iter().map(with_topic).collect())
+        Ok(())
     }
 
     /// A repeat has no effect, or fails as the first call did. Never `Unavailable`.
-    pub(super) fn commit(&self, records: &Records, extent: &Extent) -> Result<()> {
+    pub(super) fn commit(&self, records: &[Records], extent: &Extent) -> Result<()> {
         let mut written = lock(&self.written);
         if written.failure.is_none() && written.upto < extent.upto {
             match self.write(records, extent, &mut written.topics) {
@@ -130,11 +137,18 @@ impl Owner {
         written.failure.as_ref().map_or(Ok(()), |(kind, why)| Err(Error::new(*kind, why)))
     }
 
-    fn write(&self, records: &Records, extent: &Extent, used: &mut BTreeSet<String>) -> Result<()> {
+    fn write(
+        &self,
+        records: &[Records],
+        extent: &Extent,
+        used: &mut BTreeSet<String>,
+    ) -> Result<()> {
         let topic = &self.checkpoint_topic;
-        let new = records.topics().filter(|name| used.insert((*name).to_owned()));
+        let new = records.iter().flat_map(Records::topics);
+        let new = new.filter(|name| used.insert((*name).to_owned()));
         let new: Vec<_> = new.map(names::topic_key).collect();
-        let all = records.iter().chain(new.iter().map(|key| record(topic, key, EMPTY)));
+        let changes = records.iter().flat_map(Records::iter);
+        let all = changes.chain(new.iter().map(|key| record(topic, key, EMPTY)));
         let checkpoint = Checkpoint::new(&self.shard, extent).encode();
         self.producer.write(all, record(topic, &self.checkpoint_key, &checkpoint)).map(drop)
     }

@@ -1,12 +1,12 @@
 //! Topics of a Kafka cluster, with exactly-once or at-least-once delivery.
 //!
-//! A unit is one transaction: its [`records`], then the shard's [`checkpoint`] in a compacted topic.
+//! A unit is one [`transaction`]: its [`records`], then the shard's [`checkpoint`] in a compacted topic.
 //! [`fence`] separates owners, [`producer`] writes, and [`topics`] creates what is missing.
 //! [`client`] has what all clients of the library share, and [`errors`] explains their errors.
-//! The library's calls block, so all but this module run on threads that may.
+//! The library's calls block, so they run on threads that may.
 //!
-//! Memory: the batches of one unit, up to `batch-bytes`, the records of two, and the library's copy
-//! of the one that is being committed.
+//! Memory: the records of up to three units of `batch-bytes`, and the library's copy of the one that
+//! is being committed.
 
 mod check;
 mod checkpoint;
@@ -20,21 +20,22 @@ mod producer;
 mod properties;
 mod records;
 mod topics;
+mod trace;
+mod transaction;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_proto::v1::{Check, Operation};
+use tidegate_proto::v1::Check;
 use tonic::async_trait;
 
 use self::config::{KafkaConfig, ValueFormat};
 use self::fence::Owner;
-use self::records::Records;
+use self::transaction::Transaction;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{blocking, compute, parse, unfinished};
+use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
-use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::{Limits, Opened, Sink, SinkShard, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "Kafka";
@@ -109,50 +110,7 @@ impl Sink for KafkaSink {
     }
 
     fn unit(&self) -> Box<dyn Unit> {
-        let (owner, collections) = (Arc::clone(&self.0), BTreeSet::new());
-        Box::new(Transaction { owner, batches: Vec::new(), collections, encoded: None })
-    }
-}
-
-struct Transaction {
-    owner: Arc<Owner>,
-    batches: Vec<SinkBatch>,
-    /// Those with a change in `batches`.
-    collections: BTreeSet<String>,
-    encoded: Option<(Arc<Records>, Extent)>,
-}
-
-#[async_trait]
-impl Unit for Transaction {
-    fn add(&mut self, batch: &SinkBatch) -> Result<()> {
-        for change in batch.batch.changes.iter().filter(|it| it.operation() != Operation::Gap) {
-            let collection = batch.batch.collection(change)?;
-            if !self.collections.contains(collection) {
-                self.collections.insert(collection.to_owned());
-            }
-        }
-        self.batches.push(batch.clone());
-        Ok(())
-    }
-
-    async fn encode(&mut self, extent: &Extent) -> Result<()> {
-        let (owner, collections) = (Arc::clone(&self.owner), self.collections.clone());
-        let topics = blocking(SYSTEM, move || owner.topics_of(collections)).await?;
-        let (owner, batches) = (Arc::clone(&self.owner), std::mem::take(&mut self.batches));
-        let encode = move || Records::encode(&owner.config, &owner.shard, topics, batches);
-        self.encoded = Some((Arc::new(compute(SYSTEM, encode).await?), extent.clone()));
-        Ok(())
-    }
-
-    async fn commit(&mut self) -> Result<()> {
-        let (records, extent) = self.encoded.clone().ok_or_else(|| unfinished(SYSTEM))?;
-        let owner = Arc::clone(&self.owner);
-        blocking(SYSTEM, move || owner.commit(&records, &extent)).await
-    }
-
-    fn memory_bytes(&self) -> u64 {
-        let records = self.encoded.as_ref().map_or(0, |(records, _)| records.memory_bytes());
-        records + self.batches.iter().map(SinkBatch::memory_bytes).sum::<u64>()
+        Box::new(Transaction::new(Arc::clone(&self.0)))
     }
 }
 

@@ -10,6 +10,7 @@ use super::config::{KafkaConfig, OnTooLarge, ValueFormat};
 use super::debezium::Envelopes;
 use super::names::COLLECTION;
 use super::topics::Topic;
+use super::trace::TraceIds;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{operation_name, path_part};
 use crate::sinks::line::{LineWriter, push_number};
@@ -20,17 +21,13 @@ const OVERHEAD_BYTES: usize = 512;
 /// About what the library allocates for a record, beside its copy of key and value.
 const LIBRARY_BYTES: usize = 600;
 
-/// The records of one unit, in order.
+/// The records of one batch, in order.
 pub(super) struct Records {
     shard: String,
     format: ValueFormat,
+    traces: TraceIds,
     /// With their collections, and sorted by them.
     topics: Vec<(String, Topic)>,
-    /// One for each batch, so that no buffer grows large.
-    chunks: Vec<Chunk>,
-}
-
-struct Chunk {
     /// Keys and values, one after the other.
     bytes: Vec<u8>,
     records: Vec<Record>,
@@ -40,7 +37,7 @@ struct Chunk {
 struct Record {
     /// An index into [`Records::topics`].
     topic: usize,
-    /// Where key and value begin in [`Chunk::bytes`], and where the value ends. A tombstone has an
+    /// Where key and value begin in [`Records::bytes`], and where the value ends. A tombstone has an
     /// empty one.
     key: usize,
     value: usize,
@@ -58,20 +55,18 @@ impl Records {
         config: &KafkaConfig,
         shard: &SinkShard,
         topics: Vec<(String, Topic)>,
-        batches: Vec<SinkBatch>,
+        batch: &SinkBatch,
     ) -> Result<Self> {
         let source = [&shard.export, &shard.uid, &shard.shard].map(|it| path_part(it)).join("/");
-        let mut chunks = Vec::new();
-        for batch in batches {
-            let lines = LineWriter::new(shard, &batch, config.extended_json)?;
-            let envelopes = (config.value == ValueFormat::Debezium)
-                .then(|| Envelopes::new(shard, &batch, config.schema == Some(true)))
-                .transpose()?;
-            let (source, topics, batch) = (source.as_str(), topics.as_slice(), &batch);
-            let encoder = Encoder { config, shard, source, topics, batch, lines, envelopes };
-            chunks.push(encoder.chunk()?);
-        }
-        Ok(Self { shard: shard.shard.clone(), format: config.value, topics, chunks })
+        let lines = LineWriter::new(shard, batch, config.extended_json)?;
+        let envelopes = (config.value == ValueFormat::Debezium)
+            .then(|| Envelopes::new(shard, batch, config.schema == Some(true)))
+            .transpose()?;
+        let encoder =
+            Encoder { config, shard, source: &source, topics: &topics, batch, lines, envelopes };
+        let (bytes, records) = encoder.all()?;
+        let (traces, shard) = (TraceIds::new(shard), shard.shard.clone());
+        Ok(Self { shard, format: config.value, traces, topics, bytes, records })
     }
 
     /// The names of the topics that they go to.
@@ -80,22 +75,17 @@ impl Records {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = BaseRecord<'_, [u8], [u8]>> {
-        self.chunks.iter().flat_map(move |Chunk { bytes, records }| {
-            records.iter().map(move |record| BaseRecord {
-                key: Some(&bytes[record.key..record.value]),
-                payload: Some(&bytes[record.value..record.end]).filter(|value| !value.is_empty()),
-                headers: Some(self.headers(record)),
-                ..BaseRecord::to(&self.topics[record.topic].1.name)
-            })
+        self.records.iter().map(move |record| BaseRecord {
+            key: Some(&self.bytes[record.key..record.value]),
+            payload: Some(&self.bytes[record.value..record.end]).filter(|value| !value.is_empty()),
+            headers: Some(self.headers(record)),
+            ..BaseRecord::to(&self.topics[record.topic].1.name)
         })
     }
 
     /// With the copy that the library holds during a commit.
     pub(super) fn memory_bytes(&self) -> u64 {
-        let size = |chunk: &Chunk| {
-            chunk.bytes.capacity() + chunk.bytes.len() + chunk.records.len() * LIBRARY_BYTES
-        };
-        self.chunks.iter().map(size).sum::<usize>() as u64
+        (self.bytes.capacity() + self.bytes.len() + self.records.len() * LIBRARY_BYTES) as u64
     }
 
     fn headers(&self, record: &Record) -> OwnedHeaders {
@@ -103,10 +93,12 @@ impl Records {
         let [sequence, part, time] = &mut buffers;
         let is_event = self.format == ValueFormat::CloudEvents && record.end > record.value;
         let Record { id, committed_ms, .. } = *record;
+        let trace = self.traces.of(id.sequence);
         let all = [
             ("tidegate.operation", Some(record.operation)),
             ("tidegate.shard", Some(self.shard.as_str())),
             ("tidegate.sequence", Some(sequence.format(id.sequence))),
+            ("tidegate.trace", str::from_utf8(&trace).ok()),
             ("tidegate.part", (id.part > 0).then(|| part.format(id.part))),
             ("tidegate.committed_ms", (committed_ms != 0).then(|| time.format(committed_ms))),
             ("tidegate.looked_up", record.looked_up.then_some("true")),
@@ -130,7 +122,7 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    fn chunk(&self) -> Result<Chunk> {
+    fn all(&self) -> Result<(Vec<u8>, Vec<Record>)> {
         let mut bytes =
             Vec::with_capacity(usize::try_from(self.batch.memory_bytes() * 3 / 2).unwrap_or(0));
         let changes = &self.batch.batch.changes;
@@ -146,7 +138,7 @@ impl Encoder<'_> {
                 records.push(Record { end: record.value, ..record });
             }
         }
-        Ok(Chunk { bytes, records })
+        Ok((bytes, records))
     }
 
     fn record(&self, index: usize, shares_topic: bool, out: &mut Vec<u8>) -> Result<Record> {

@@ -2,7 +2,7 @@
 
 use mongodb::bson::rawdoc;
 use serde_json::{Value, json};
-use tidegate_proto::v1::Details;
+use tidegate_proto::v1::{Details, Operation};
 use tidegate_proto::{BatchBuilder, Draft, Frame, Key};
 
 use super::*;
@@ -47,9 +47,12 @@ async fn a_change_has_key_value_and_headers(broker: &Kafka) {
     });
     assert_eq!(value(written), wanted);
     assert_eq!((&value(deleted)["operation"], &tombstone.value), (&json!("delete"), &None));
+    let trace = &deleted.headers["tidegate.trace"];
+    assert!(trace.len() == 32 && u128::from_str_radix(trace, 16).is_ok(), "{trace}");
+    assert_ne!(*trace, written.headers["tidegate.trace"]);
     let headers = json!({
         "tidegate.operation": "delete", "tidegate.shard": "table/0", "tidegate.sequence": "2",
-        "tidegate.committed_ms": "1700000000123",
+        "tidegate.committed_ms": "1700000000123", "tidegate.trace": trace,
     });
     assert_eq!([json!(deleted.headers), json!(tombstone.headers)], [headers.clone(), headers]);
 
