@@ -2,7 +2,7 @@
 
 /// Table, setting, and the first level that knows it: a node below that level would refuse
 /// the whole file. See `tidegate_raft_store::LEVEL`.
-const SINCE: [(&str, &str, u32); 10] = [
+const SINCE: [(&str, &str, u32); 11] = [
     ("sink", "documents", 4),
     ("source", "streams-endpoint", 4),
     ("retention", "behind-bytes", 4),
@@ -13,6 +13,7 @@ const SINCE: [(&str, &str, u32); 10] = [
     ("sink", "key-file", 5),
     ("sink", "server-name", 5),
     ("sink", "extended-json", 5),
+    ("sink", "details", 5),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
 const SINCE_OF_KIND: [(&str, &str, &str, u32); 5] = [
@@ -55,6 +56,7 @@ mod tests {
         assert_eq!(level(&format!("{plain}[retention]\nbehind-bytes = 5\n")), 4);
         assert_eq!(level(&format!("{plain}[retention]\nhours = 5\n")), 0);
         assert_eq!(level(&plain.replace("lake", "kafka")), 5);
+        assert_eq!(level(&format!("{plain}details = true\n")), 5);
     }
 
     #[test]

@@ -114,6 +114,9 @@ async fn every_sink_equals_the_source_by_key_type_and_value_after_each_fault() {
         feed.contains(r#""updatedFields":{"n":1}},"looked_up":true"#),
         "feeds have the details"
     );
+    for details in targets.details() {
+        assert!(details["update"]["updatedFields"]["n"] == 1 && details["looked_up"] == true);
+    }
 
     // The broker is out of reach for as long.
     targets.broker.signal("STOP");

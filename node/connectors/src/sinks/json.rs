@@ -58,3 +58,13 @@ pub fn write_details(
     }
     Ok(())
 }
+
+/// The fields of [`write_details`] as an object; `None` if there are none.
+pub(super) fn details(change: &Change, extended: Option<ExtendedJson>) -> Result<Option<Vec<u8>>> {
+    let mut text = Vec::new();
+    write_details(change, extended, &mut text)?;
+    let Some(comma) = text.first_mut() else { return Ok(None) };
+    *comma = b'{';
+    text.push(b'}');
+    Ok(Some(text))
+}

@@ -49,7 +49,10 @@ impl Targets {
                 "lake" => format!("path = '{folder}'\ndocuments = '{documents}'\ndelay-ms = 2000"),
                 _ => format!("url = '{}'\ntls = false\nschema = '{form}'", self.database.url()),
             };
-            format!("[[sink]]\nname = '{kind}-{form}'\nkind = '{kind}'\n{place}\n{json}\n")
+            let details = if matches!(kind, "lake" | "postgres") { "details = true" } else { "" };
+            format!(
+                "[[sink]]\nname = '{kind}-{form}'\nkind = '{kind}'\n{place}\n{json}\n{details}\n"
+            )
         });
         each.collect()
     }
@@ -70,6 +73,17 @@ impl Targets {
             }
             assert_eq!(found, State::new(), "{name} has more");
         }
+    }
+
+    /// Of the first increment of a document, in the lake and in the database.
+    pub(super) fn details(&self) -> [Value; 2] {
+        let sql = r#"SELECT details FROM lake WHERE details LIKE '%{"n":1}%' LIMIT 1"#;
+        let in_lake = lake::select(&self.folder.join("lake/own"), EXPORT, sql).unwrap();
+        let in_table = self.database.query(
+            "SELECT tidegate_details FROM own.orders \
+             WHERE tidegate_details #>> '{update,updatedFields,n}' = '1' LIMIT 1",
+        );
+        [in_lake[0][0].as_str().unwrap(), &in_table].map(|text| text.parse().unwrap())
     }
 
     /// Objects with `collection`, `key` and `document`, in order.

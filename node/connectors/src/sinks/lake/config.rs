@@ -23,6 +23,8 @@ pub struct LakeConfig {
     pub(super) documents: DocumentForm,
     /// Documents from MongoDB as its extended JSON. Default: as Tidegate's JSON.
     pub(super) extended_json: Option<ExtendedJson>,
+    /// Adds the column `details`. Default `false`.
+    pub(super) details: Option<bool>,
     /// Size of captured changes in bytes after which files are written without waiting for
     /// `delay-ms`. Default 64 MiB; 64 KiB to 1 GiB.
     #[serde(default = "target_file_bytes")]

@@ -35,6 +35,8 @@ pub(super) struct FileSettings {
     pub(super) compression: Compression,
     pub(super) documents: DocumentForm,
     pub(super) extended_json: Option<ExtendedJson>,
+    /// Whether there is a column `details`.
+    pub(super) details: bool,
     /// Whether stable fields of variants get columns.
     pub(super) shred: bool,
 }
@@ -127,10 +129,13 @@ impl FileEncoder {
                     DocumentForm::Variant => Form::Variant(None),
                     DocumentForm::Json => Form::Json(self.settings.extended_json),
                 };
-                vacant.insert(Writer::open(form, self.settings.compression)?)
+                vacant.insert(Writer::open(form, self.settings)?)
             }
         };
-        let columns = rows.columns(&self.shard, &writer.form)?;
+        let mut columns = rows.columns(&self.shard, &writer.form)?;
+        if self.settings.details {
+            columns.push(rows.details(self.settings.extended_json)?);
+        }
         let group = RecordBatch::try_new(Arc::clone(&writer.schema), columns).map_err(encoding)?;
         writer.parquet.write(&group).map_err(encoding)?;
         writer.parquet.flush().map_err(encoding)
@@ -138,10 +143,10 @@ impl FileEncoder {
 }
 
 impl Writer {
-    fn open(form: Form, compression: Compression) -> Result<Self> {
-        let schema = schema(&form).map_err(encoding)?;
+    fn open(form: Form, settings: FileSettings) -> Result<Self> {
+        let schema = schema(&form, settings.details).map_err(encoding)?;
         let options = ArrowWriterOptions::new()
-            .with_properties(properties(compression)?)
+            .with_properties(properties(settings.compression)?)
             .with_parquet_schema(stored(&schema).map_err(encoding)?)
             .with_skip_arrow_metadata(true);
         let parquet = ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&schema), options)

@@ -73,6 +73,7 @@ impl SinkSettings for LakeConfig {
             compression: self.compression,
             documents: self.documents,
             extended_json: self.extended_json,
+            details: self.details.unwrap_or(false),
             shred: self.shred,
         };
         let delay = Duration::from_millis(self.delay_ms);

@@ -19,7 +19,7 @@ use super::form::{Column, Form};
 use super::shred::Profile;
 use crate::error::{Error, Result};
 use crate::kit::operation_name;
-use crate::sinks::json::layouts;
+use crate::sinks::json::{ExtendedJson, details, layouts};
 use crate::sinks::{ChangeId, SinkBatch};
 
 /// The changes of a row group. They are not copied out of their batches.
@@ -50,6 +50,7 @@ impl Rows {
             last.rows.push(row);
             self.count += 1;
             self.bytes += 64 + change.key.len() + change.document.len() + change.before.len();
+            self.bytes += change.details.as_ref().map_or(0, |it| it.update.len());
         }
     }
 
@@ -89,6 +90,20 @@ impl Rows {
             }
         }
         columns.finish().map_err(encoding)
+    }
+
+    /// Builds the column `details`.
+    pub(super) fn details(&self, extended: Option<ExtendedJson>) -> Result<ArrayRef> {
+        let mut column = StringBuilder::with_capacity(self.count, 0);
+        for BatchRows { batch, rows } in &self.batches {
+            for row in rows {
+                let text = details(&batch.batch.changes[*row], extended)?;
+                column.append_option(
+                    text.as_deref().map(str::from_utf8).transpose().map_err(encoding)?,
+                );
+            }
+        }
+        Ok(Arc::new(column.finish()))
     }
 }
 
@@ -252,11 +267,11 @@ impl Columns {
 }
 
 /// The schema of a file.
-pub(super) fn schema(form: &Form) -> Result<SchemaRef, ArrowError> {
+pub(super) fn schema(form: &Form, details: bool) -> Result<SchemaRef, ArrowError> {
     let field = |name: &str, data_type| Field::new(name, data_type, false);
     let nullable = |name: &str, data_type| Field::new(name, data_type, true);
     let timestamp = || DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into()));
-    Ok(Arc::new(Schema::new(vec![
+    let mut fields = vec![
         field("shard", DataType::Utf8),
         field("epoch", DataType::UInt64),
         field("sequence", DataType::UInt64),
@@ -271,7 +286,9 @@ pub(super) fn schema(form: &Form) -> Result<SchemaRef, ArrowError> {
         nullable("content_hash", DataType::FixedSizeBinary(16)),
         nullable("novelty", DataType::Utf8),
         nullable("previous", DataType::UInt64),
-    ])))
+    ];
+    fields.extend(details.then(|| nullable("details", DataType::Utf8)));
+    Ok(Arc::new(Schema::new(fields)))
 }
 
 /// The error for an invalid document. The parser's text is omitted, as it may quote the document.

@@ -47,6 +47,9 @@ pub struct PostgresConfig {
     pub(super) mode: Mode,
     /// Documents from MongoDB as its extended JSON. Default: as Tidegate's JSON.
     pub(super) extended_json: Option<ExtendedJson>,
+    /// Adds the column `tidegate_details`. Default `false`.
+    #[serde(default)]
+    pub(super) details: bool,
     /// Parts of documents that get columns of their own.
     #[serde(default)]
     pub(super) columns: Vec<Column>,

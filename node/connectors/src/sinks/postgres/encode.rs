@@ -10,7 +10,7 @@ use super::convert;
 use super::layout::{Cell, Layout};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
-use crate::sinks::json::{layouts, write_document};
+use crate::sinks::json::{details, layouts, write_document};
 use crate::sinks::{ChangeId, SinkBatch};
 
 const HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -112,6 +112,7 @@ impl<'a> Encoder<'a> {
             }
             Cell::CommittedAt => self.time(change.committed_ms),
             Cell::CapturedAt => self.time(batch.batch.captured_ms),
+            Cell::Details => self.details(change)?,
             Cell::Problems => self.problems(),
         }
         Ok(())
@@ -140,7 +141,6 @@ impl<'a> Encoder<'a> {
         Ok(())
     }
 
-    /// Writes a document, or an object with its JSON as text if `jsonb` would refuse it.
     fn json(&mut self, document: Option<Part<'_>>, layout: &[u8], name: &str) -> Result<()> {
         let Some(document) = document else {
             self.out.extend_from_slice(&NULL);
@@ -149,6 +149,19 @@ impl<'a> Encoder<'a> {
         let start = self.open();
         self.out.push(convert::JSONB_VERSION);
         write_document(document, layout, self.layout.extended_json, &mut self.out)?;
+        self.close_json(start, name)
+    }
+
+    fn details(&mut self, change: &Change) -> Result<()> {
+        let start = self.open();
+        let Some(text) = details(change, self.layout.extended_json)? else { return Ok(()) };
+        self.out.push(convert::JSONB_VERSION);
+        self.out.extend(text);
+        self.close_json(start, Cell::Details.name())
+    }
+
+    /// JSON that `jsonb` would refuse becomes an object with its text.
+    fn close_json(&mut self, start: usize, name: &str) -> Result<()> {
         if convert::has_nul(&self.out[start + 5..]) {
             self.json.clear();
             self.json.extend_from_slice(&self.out[start + 5..]);
@@ -210,7 +223,7 @@ impl<'a> Encoder<'a> {
         self.close(start);
     }
 
-    /// Reserves space for a length, which [`Self::close`] fills in.
+    /// Writes a null, which [`Self::close`] replaces by the length of what follows.
     fn open(&mut self) -> usize {
         self.out.extend_from_slice(&NULL);
         self.out.len() - NULL.len()

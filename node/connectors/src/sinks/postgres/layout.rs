@@ -36,6 +36,8 @@ pub(super) enum Cell {
     Collection,
     CommittedAt,
     CapturedAt,
+    /// What an update changed, and whether its document was looked up.
+    Details,
     /// Values that do not fit their column, and why.
     Problems,
 }
@@ -56,6 +58,7 @@ impl Cell {
             Self::Collection => "tidegate_collection",
             Self::CommittedAt => "tidegate_committed_at",
             Self::CapturedAt => "tidegate_captured_at",
+            Self::Details => "tidegate_details",
             Self::Problems => "tidegate_problems",
         }
     }
@@ -69,7 +72,7 @@ impl Cell {
     pub(super) fn sql_type(&self) -> &'static str {
         match self {
             Self::Key | Self::Operation | Self::Collection => "text",
-            Self::Document | Self::Before => "jsonb",
+            Self::Document | Self::Before | Self::Details => "jsonb",
             Self::Declared(column) | Self::Inferred(column) => column.kind.sql(),
             Self::KeyBytes => "bytea",
             Self::Shard | Self::Part => "integer",
@@ -103,6 +106,7 @@ impl Layout {
         if config.mode == Mode::Append {
             cells.extend([Cell::Epoch, Cell::Operation, Cell::Collection, Cell::CapturedAt]);
         }
+        cells.extend(config.details.then_some(Cell::Details));
         cells.extend([Cell::CommittedAt, Cell::Problems]);
         let name = |text: &str| serde_json::Value::from(text);
         let owner = format!("{OWNER_PREFIX}{}, sink {}", name(&shard.export), name(&shard.sink));

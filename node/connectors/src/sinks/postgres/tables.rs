@@ -216,7 +216,7 @@ async fn create_missing(session: &Session, qualified: &str, layout: &Layout) -> 
             None if matches!(cell, Cell::Part) => {
                 add_part_to_key(session, qualified, layout).await?;
             }
-            None if cell.is_part() => {
+            None if cell.is_part() || matches!(cell, Cell::Details) => {
                 let (begin, add) = (session.begin(), add_column(qualified, cell));
                 let sql = format!("{begin}; {CREATION_LOCK}; {LOCK_TIMEOUT}; {add} COMMIT");
                 session.run("add a column", &sql).await?;
