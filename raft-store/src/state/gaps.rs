@@ -13,6 +13,8 @@ use crate::keys::Row;
 /// What remains to do if it is unknown what a sink had to delete.
 const STAYS: &str = "meanwhile may still be at this sink: delete it there, or move the sink to \
                      another place, which is filled from scratch";
+/// Repaired gaps of single collections that a shard keeps. Some applications drop one every minute.
+pub(super) const REPAIRED_MAX: usize = 1000;
 
 impl State {
     /// Returns the gap's number; numbers start at 1 in each shard.
@@ -38,7 +40,18 @@ impl State {
             GapPolicy::Accept => "accepted by the export's file".clone_into(&mut gap.repair),
             GapPolicy::Pause | GapPolicy::Unspecified => {}
         }
+        self.forget_repaired(id);
         Ok(self.add_gap(gap))
+    }
+
+    fn forget_repaired(&mut self, id: ShardId) {
+        let repaired =
+            self.gaps_of(id).filter(|gap| !gap.collection.is_empty() && !gap.repair.is_empty());
+        let numbers: Vec<_> = repaired.map(|gap| gap.number).collect();
+        for number in numbers.into_iter().rev().skip(REPAIRED_MAX) {
+            self.gaps.remove(&(id, number));
+            self.touch(Row::Gap(id, number));
+        }
     }
 
     /// Returns the number of the gap that records it, also for a repeat. A shard that has stopped

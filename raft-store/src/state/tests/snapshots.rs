@@ -133,3 +133,17 @@ fn a_loss_of_one_collection_waits_for_the_snapshot_and_has_only_that_read() {
     world.done(repair(4, ""));
     assert_eq!(world.shard(0).scope.as_ref().unwrap().collection, "c");
 }
+
+#[test]
+fn only_repaired_gaps_of_single_collections_are_forgotten() {
+    let mut world = World::running();
+    let routine =
+        std::iter::repeat_n((GapPolicy::Accept, "a"), crate::state::gaps::REPAIRED_MAX + 3);
+    let all = [(GapPolicy::Pause, "a"), (GapPolicy::Accept, "")].into_iter().chain(routine);
+    for (at, (policy, collection)) in all.enumerate() {
+        let Kind::RecordGap(mut record) = gap_by(policy, 1, &at.to_string(), 1) else { panic!() };
+        record.gap.as_mut().unwrap().collection = collection.to_owned();
+        world.created(Kind::RecordGap(record));
+    }
+    assert_eq!(Vec::from_iter(world.state.gaps_of(id(0)).take(3).map(|it| it.number)), [1, 2, 5]);
+}
