@@ -11,21 +11,21 @@ use mongodb::bson::{Document, doc};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use crate::ports::free_port;
+use crate::ports::free_address;
 
 /// The versions that the install script fetches. With `MONGODB`, the folder of another takes the place of
 /// all but the oldest.
 pub const NEWEST: &str = "8.0.23";
 /// It has no images.
 pub const OLDEST: &str = "5.0.3";
-/// For sharded clusters: the build of the newest has debug assertions, one of which ends a slow resharding.
-const SHARDED: &str = "7.0.34";
+/// The build of the newest has debug assertions, which cost time, and one of which ends a slow resharding.
+pub const OPTIMIZED: &str = "7.0.34";
 /// Options of a server whose oplog [`Mongodb::forget`] can overrun.
 pub const SHORT_OPLOG: &str = "--oplogSize 8 --syncdelay 1";
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A `mongod` or `mongos` on loopback. Dropping it kills it. Its methods panic if something fails.
+/// A `mongod` or `mongos`. Dropping it kills it. Its methods panic if something fails.
 #[derive(Debug)]
 pub struct Server {
     /// `HOST:PORT`.
@@ -49,23 +49,30 @@ pub struct Mongodb {
 impl Server {
     /// A `mongod` that belongs to no replica set yet. `options` have spaces between them.
     pub async fn start(version: &str, options: &str) -> Self {
-        Self::launch(version, "mongod", &format!("--dbpath . {options}")).await
+        Self::launch(version, "mongod", &format!("--dbpath . {options}"), &[], &free_address())
+            .await
     }
 
     #[expect(clippy::disallowed_methods, reason = "tests have no other settings")]
-    async fn launch(version: &str, program: &str, options: &str) -> Self {
+    async fn launch(
+        version: &str,
+        program: &str,
+        options: &str,
+        prefix: &[String],
+        address: &str,
+    ) -> Self {
         let installed = format!(".cache/tidegate/servers/mongodb={version}");
         let installed = std::env::home_dir().unwrap_or_default().join(installed);
         let other = std::env::var("MONGODB").ok().filter(|_| version != OLDEST);
-        let mut command =
-            Command::new(other.map_or(installed, PathBuf::from).join("bin").join(program));
-        let (folder, port) = (tempfile::tempdir().expect("a folder can be created"), free_port());
+        let mut command = Command::new("env");
+        command.args(prefix).arg(other.map_or(installed, PathBuf::from).join("bin").join(program));
+        let folder = tempfile::tempdir().expect("a folder can be created");
+        let (host, port) = address.split_once(':').expect("it has a port");
         let log = File::create(folder.path().join("log")).expect("the folder exists");
-        command.args(["--bind_ip", "127.0.0.1", "--nounixsocket", "--port", &port.to_string()]);
+        command.args(["--bind_ip", host, "--nounixsocket", "--port", port]);
         command.args(["--setParameter", "enableTestCommands=1"]).args(options.split_whitespace());
         command.current_dir(&folder).stdin(Stdio::null()).stdout(log);
-        let mut server =
-            Self { address: format!("127.0.0.1:{port}"), command, process: None, folder };
+        let mut server = Self { address: address.to_owned(), command, process: None, folder };
         server.restart().await;
         server
     }
@@ -111,10 +118,21 @@ impl Mongodb {
         Self::replica_set("set", version, members, options).await
     }
 
+    /// A replica set of one member, at `address`. `prefix` is a command that runs it in another network.
+    pub async fn start_at(prefix: &[String], address: &str) -> Self {
+        let server =
+            Server::launch(OPTIMIZED, "mongod", "--dbpath . --replSet set", prefix, address).await;
+        Self::initiate("set", vec![server]).await
+    }
+
     async fn replica_set(name: &str, version: &str, members: usize, options: &str) -> Self {
         let options =
             format!("--replSet {name} --setParameter periodicNoopIntervalSecs=1 {options}");
         let servers = join_all((0..members).map(|_| Server::start(version, &options))).await;
+        Self::initiate(name, servers).await
+    }
+
+    async fn initiate(name: &str, servers: Vec<Server>) -> Self {
         let hosts: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();
         let members = (0..).zip(&hosts).map(|(id, host)| doc! { "_id": id, "host": *host });
         let settings = doc! { "electionTimeoutMillis": 3000, "heartbeatIntervalMillis": 200 };
@@ -135,9 +153,10 @@ impl Mongodb {
             (name, format!("{role} --setParameter reshardingMinimumOperationDurationMillis=0"))
         });
         let sets =
-            join_all(roles.iter().map(|it| Self::replica_set(it.0, SHARDED, 1, &it.1))).await;
+            join_all(roles.iter().map(|it| Self::replica_set(it.0, OPTIMIZED, 1, &it.1))).await;
         let seed = |at: usize| format!("{}/{}", roles[at].0, sets[at].servers[0].address);
-        let router = Server::launch(SHARDED, "mongos", &format!("--configdb {}", seed(0))).await;
+        let options = format!("--configdb {}", seed(0));
+        let router = Server::launch(OPTIMIZED, "mongos", &options, &[], &free_address()).await;
         let url = format!("{}/?w=majority", router.address);
         let mut cluster = Self::at(vec![router], url).await;
         for shard in [seed(1), seed(2)] {

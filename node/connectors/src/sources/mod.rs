@@ -81,6 +81,11 @@ pub trait Source: Send + Sync {
     /// before anything is read.
     async fn anchor(&self, shard: &ShardSpec) -> Result<Anchor>;
 
+    /// Like [`Source::anchor`], but may estimate only the rows of `collection`, unless that is empty.
+    async fn anchor_of(&self, shard: &ShardSpec, _collection: &str) -> Result<Anchor> {
+        self.anchor(shard).await
+    }
+
     /// Estimated number of rows of the largest shard; 0 if unknown.
     async fn rows_estimated(&self) -> Result<u64> {
         Ok(0)

@@ -26,7 +26,8 @@ pub(crate) async fn begin(
     assignment: &Assignment,
 ) -> Result<Shard> {
     let spec = shard.spec.clone().unwrap_or_default();
-    let anchor = job.source.anchor(&spec).await?;
+    let only = shard.scope.as_ref().map_or("", |scope| &scope.collection);
+    let anchor = job.source.anchor_of(&spec, only).await?;
     tracing::info!(round = assignment.round, chunks = anchor.chunks, "reading the rows again");
     let command = SnapshotBegin {
         shard: shard.id,

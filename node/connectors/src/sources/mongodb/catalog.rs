@@ -71,6 +71,18 @@ async fn databases(client: &Client, selection: &Selection) -> Result<Vec<String>
     Ok(names)
 }
 
+/// Whether its documents are stored by `_id`, without an index. `false` if it does not exist.
+pub(super) async fn is_clustered(
+    client: &Client,
+    database: &str,
+    collection: &str,
+) -> Result<bool, Failure> {
+    let command = rawdoc! { "listCollections": 1, "filter": { "name": collection } };
+    let found = client.all(&format!("get the options of {collection}"), database, command).await?;
+    let Some(entry) = found.first() else { return Ok(false) };
+    Ok(Document::new(entry)?.get("options").get("clusteredIndex").document().is_some())
+}
+
 /// Of the selected collections, sorted by name.
 pub(super) async fn sizes(client: &Client, selection: &Selection) -> Result<Vec<(String, Size)>> {
     let named = |name: String| async move {

@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use mongodb::bson::{RawDocumentBuf, rawdoc};
-use mongodb::options::{ClientOptions, RunCursorCommandOptions, Tls, TlsOptions};
+use mongodb::options::{
+    ClientOptions, RunCursorCommandOptions, SelectionCriteria, Tls, TlsOptions,
+};
 use mongodb::raw_batch_cursor::RawBatchCursor;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tidegate_transport::read_secret;
@@ -42,6 +44,8 @@ pub(super) struct Connector {
 #[derive(Clone)]
 pub(super) struct Client {
     driver: mongodb::Client,
+    /// The `readPreference` of `url`.
+    preference: Option<SelectionCriteria>,
     timeout: Duration,
     /// A connection has failed, perhaps for a certificate that was replaced since.
     has_failed: Arc<AtomicBool>,
@@ -97,6 +101,7 @@ impl Connector {
         options.heartbeat_freq.get_or_insert(HEARTBEAT);
         let files = self.set_certificates(&mut options)?;
         Ok(Client {
+            preference: options.selection_criteria.take(),
             driver: mongodb::Client::with_options(options).map_err(failed)?,
             timeout: Duration::from_millis(self.config.timeout_ms),
             has_failed: Arc::default(),
@@ -189,8 +194,17 @@ impl Client {
     /// Options for a cursor on the member that `url` prefers.
     pub(super) fn preferred(&self) -> RunCursorCommandOptions {
         let mut options = RunCursorCommandOptions::default();
-        options.selection_criteria = self.driver.selection_criteria().cloned();
+        options.selection_criteria = self.preference.clone();
         options
+    }
+
+    /// Reads from the primary from now on. Returns `false` if `url` has no preference, or for a repeat.
+    pub(super) fn turn_to_primary(&mut self) -> bool {
+        let had_one = self.preference.take().is_some();
+        if had_one {
+            tracing::warn!("the oplog of the preferred member is too short; trying the primary");
+        }
+        had_one
     }
 
     pub(super) async fn cursor(

@@ -12,9 +12,11 @@ pub(super) const UNAUTHORIZED: i32 = 13;
 pub(super) const TOO_LARGE: i32 = 10334;
 const NO_REPLICA_SET: i32 = 40573;
 /// `CappedPositionLost` and `ChangeStreamHistoryLost`.
-const HISTORY_LOST: [i32; 2] = [136, 286];
-/// `InvalidResumeToken`, `ChangeStreamFatalError`, and tokens that do not parse.
-pub(super) const TOKEN_REFUSED: [i32; 5] = [260, 280, 40647, 50795, 50811];
+pub(super) const HISTORY_LOST: [i32; 2] = [136, 286];
+/// `ChangeStreamFatalError`: the stream does not have the event of a token.
+pub(super) const EVENT_MISSING: i32 = 280;
+/// That, `InvalidResumeToken`, and tokens that do not parse.
+pub(super) const TOKEN_REFUSED: [i32; 5] = [EVENT_MISSING, 260, 40647, 50795, 50811];
 /// A value, field, stage or command that the server does not know, or that Atlas (8000) or DocumentDB
 /// (303) do not offer.
 pub(super) const UNSUPPORTED: [i32; 10] = [2, 9, 59, 115, 224, 238, 303, 8000, 40324, 40415];

@@ -67,18 +67,6 @@ impl<'a> Event<'a> {
     pub(super) fn renamed_to(&self, selection: &Selection) -> Option<Cow<'a, str>> {
         name(self.renamed_to?, selection)
     }
-
-    /// Whether the document has to be read: for an update without a post-image, and for a delete that
-    /// may be half of a change of the shard key. The other half, an insert on another shard with the same
-    /// cluster time, may have come first.
-    pub(super) fn needs_lookup(&self) -> bool {
-        let has_shard_key = || self.key.is_some_and(|key| key.elements().nth(1).is_some());
-        match self.operation {
-            "update" => self.document.is_none(),
-            "delete" => self.transaction.is_some() && has_shard_key(),
-            _ => false,
-        }
-    }
 }
 
 fn name<'a>(namespace: Document<'a>, selection: &Selection) -> Option<Cow<'a, str>> {

@@ -11,7 +11,8 @@
 //!
 //! Commands are our own, and replies stay bytes; the driver finds servers and connects to them.
 //!
-//! Memory: four replies of a stream, one of a look-up, and one for each chunk, of up to 16 MiB each.
+//! Memory: four replies of a stream, one of a look-up (eight in a clustered collection), and one for each
+//! chunk, of up to 16 MiB each.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the driver's enums may grow at any time")]
 
@@ -23,6 +24,7 @@ mod config;
 mod errors;
 mod event;
 mod lookup;
+mod moves;
 mod oplog;
 mod output;
 mod pipeline;
@@ -125,8 +127,17 @@ impl Source for Mongodb {
     }
 
     async fn anchor(&self, shard: &ShardSpec) -> Result<Anchor> {
+        self.anchor_of(shard, "").await
+    }
+
+    async fn anchor_of(&self, shard: &ShardSpec, only: &str) -> Result<Anchor> {
         let client = self.client(shard).await?;
-        let rows_estimated = self.rows_estimated().await?;
+        let (database, collection) = self.selection.namespace(only);
+        let rows_estimated = match only {
+            "" => self.rows_estimated().await?,
+            // The name may be that of a view by now, or of nothing.
+            _ => catalog::size(&client, database, collection).await.unwrap_or_default().documents,
+        };
         let (_, position) = Pipeline::probe(&client, &self.selection).await?;
         self.read_time.raise(position.reached);
         let chunks = Plan::of(shard)?.chunks();

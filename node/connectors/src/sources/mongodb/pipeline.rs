@@ -10,7 +10,7 @@ use super::position::Position;
 use super::selection::Selection;
 use crate::error::{Error, ErrorKind, Result};
 
-const EVENTS_PER_REPLY: u32 = 4096;
+pub(super) const EVENTS_PER_REPLY: u32 = 4096;
 /// How long the server waits for an event before it reports its place without one.
 const AWAIT: Duration = Duration::from_millis(500);
 

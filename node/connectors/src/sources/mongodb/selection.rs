@@ -61,10 +61,13 @@ impl Selection {
         }
         let others = rawdoc! { "operationType": { "$in": ["rename", "invalidate"] } };
         if !self.include.iter().any(|pattern| pattern.contains('*')) {
-            let names = self.include.iter().map(|name| self.namespace(name));
-            let names =
-                RawArrayBuf::from_iter(names.map(|it| rawdoc! { "db": it.0, "coll": it.1 }));
-            return Some(rawdoc! { "$match": { "$or": [{ "ns": { "$in": names } }, others] } });
+            // Lets through some that are not selected, but takes a third of the time of pairs.
+            let names = || self.include.iter().map(|name| self.namespace(name));
+            let selected = rawdoc! {
+                "ns.db": { "$in": RawArrayBuf::from_iter(names().map(|it| it.0)) },
+                "ns.coll": { "$in": RawArrayBuf::from_iter(names().map(|it| it.1)) },
+            };
+            return Some(rawdoc! { "$match": { "$or": [selected, others] } });
         }
         let regex = format!("(?s)^(?!{}){}", regex(&self.exclude), regex(&self.include));
         let selected = match self.database {

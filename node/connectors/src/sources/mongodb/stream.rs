@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::async_trait;
 
 use super::client::Client;
+use super::errors::EVENT_MISSING;
 use super::event::Event;
 use super::lookup::Pending;
 use super::oplog::{self, Oplog};
@@ -43,11 +44,19 @@ pub(super) struct Stream {
     _tasks: [OwnedTask<()>; 2],
 }
 
-pub(super) async fn open(source: &Mongodb, client: Client, position: Position) -> Result<Stream> {
+pub(super) async fn open(
+    source: &Mongodb,
+    mut client: Client,
+    position: Position,
+) -> Result<Stream> {
     let (best, now) = Pipeline::probe(&client, &source.selection).await?;
-    let oplog = Oplog::read(&client).await?;
+    let mut oplog = Oplog::read(&client).await?;
+    let is_short = |oplog: Oplog| oplog.oldest > position.reached + 1;
+    if oplog.is_some_and(is_short) && client.turn_to_primary() {
+        oplog = Oplog::read(&client).await?;
+    }
     // A replica set that was created anew would take the token of an idle stream without complaint.
-    if oplog.is_some_and(|oplog| oplog.oldest > position.reached + 1) {
+    if oplog.is_some_and(is_short) {
         let why =
             "the oplog begins after the position; keep it for longer, with replSetResizeOplog";
         return Err(Error::new(ErrorKind::Gone, why));
@@ -56,7 +65,15 @@ pub(super) async fn open(source: &Mongodb, client: Client, position: Position) -
     let (measured, oplog) = watch::channel(oplog);
     let measuring = OwnedTask::spawn(oplog::measure(client.clone(), measured));
     let ((sender, portions), selection) = (mpsc::channel(1), Arc::clone(&source.selection));
-    let watcher = Watcher { client, selection, best, position: position.clone(), portions: sender };
+    let is_sharded = client.hello().await?.is_sharded;
+    let watcher = Watcher {
+        client,
+        selection,
+        best,
+        is_sharded,
+        position: position.clone(),
+        portions: sender,
+    };
     Ok(Stream {
         selection: Arc::clone(&source.selection),
         read_time: Arc::clone(&source.read_time),
@@ -83,10 +100,14 @@ impl Stream {
         let time = self.position.reached;
         if let Some(code) = portion.refused.take() {
             let what = format!("MongoDB refused the resume token with error {code}");
-            let mended =
-                "the stream went on from its cluster time, which the oplog still had".into();
-            self.losses
-                .push((Loss { mended, ..loss(GapKind::Reread, &what, time) }, String::new()));
+            let mut loss = loss(GapKind::Reread, &what, time);
+            // An event that was exported and is missing now belongs to another history, such as that
+            // before a backup was restored.
+            if code != EVENT_MISSING {
+                loss.mended =
+                    "the stream went on from its cluster time, which the oplog still had".into();
+            }
+            self.losses.push((loss, String::new()));
         }
         let selection = self.selection.fingerprint();
         if std::mem::replace(&mut self.position.selection, selection) != selection {

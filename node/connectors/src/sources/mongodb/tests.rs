@@ -141,6 +141,16 @@ async fn checked(url: &str, settings: &str) -> String {
     checks.map(|it| format!("{}{} -> {}\n", failed(&it), it.detail, it.remedy)).collect()
 }
 
+/// Has the next requests for events that reach this server fail.
+async fn refuse(address: &str, times: i32, code: i32) {
+    let url = format!("mongodb://{address}/?directConnection=true");
+    let data = doc! { "failCommands": ["getMore"], "errorCode": code, "appName": "tidegate" };
+    let command =
+        doc! { "configureFailPoint": "failCommand", "mode": { "times": times }, "data": data };
+    let client = Box::pin(mongodb::Client::with_uri_str(url)).await.unwrap();
+    client.database("admin").run_command(command).await.unwrap();
+}
+
 #[track_caller]
 fn assert_has(text: &str, words: &[&str]) {
     assert!(words.iter().all(|word| text.contains(word)), "{words:?} are not all in: {text}");

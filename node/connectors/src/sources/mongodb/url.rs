@@ -6,6 +6,26 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 const RESERVED: [char; 7] = [':', '/', '?', '#', '[', ']', '@'];
 /// What Atlas shows in place of the password.
 const PLACEHOLDERS: [&str; 2] = ["<db_password>", "<password>"];
+/// Options whose value may contain `@`. Elsewhere that ends a login.
+const FREE_TEXT: [&str; 5] = [
+    "appname",
+    "authmechanismproperties",
+    "readpreferencetags",
+    "tlscafile",
+    "tlscertificatekeyfile",
+];
+/// Beginnings of options that tune other clients, and that the driver would refuse.
+const IGNORED: [&str; 9] = [
+    "3t.",
+    "compressors=",
+    "maxlifetimems=",
+    "serverselectiontryonce=",
+    "timeoutms=",
+    "usenewurlparser=",
+    "useunifiedtopology=",
+    "uuidrepresentation=",
+    "waitqueuemultiple=",
+];
 
 struct Parts<'a> {
     scheme: &'a str,
@@ -26,6 +46,7 @@ pub(super) fn check_written(url: &str) -> Result<(), &'static str> {
 /// `url` as the driver takes it, with `login` (user and password) in place of its own.
 pub(super) fn normalize(url: &str, login: Option<[String; 2]>) -> Result<String, &'static str> {
     let Parts { scheme, login: own, rest } = split(url)?;
+    let rest = without_ignored(rest);
     let own = own.map(|login| login.splitn(2, ':').map(unescaped).collect());
     let Some(login) = login.map(Vec::from).or(own) else { return Ok(format!("{scheme}://{rest}")) };
     if login.iter().any(|part| PLACEHOLDERS.contains(&part.as_str())) {
@@ -35,17 +56,35 @@ pub(super) fn normalize(url: &str, login: Option<[String; 2]>) -> Result<String,
     Ok(format!("{scheme}://{}@{rest}", Vec::from_iter(login).join(":")))
 }
 
+fn without_ignored(rest: &str) -> String {
+    let Some((start, options)) = rest.split_once('?') else { return rest.to_owned() };
+    let is_ignored = |option: &str| IGNORED.iter().any(|it| option.to_lowercase().starts_with(it));
+    let kept = options.split('&').filter(|option| !option.is_empty() && !is_ignored(option));
+    format!("{start}?{}", Vec::from_iter(kept).join("&"))
+}
+
 fn split(url: &str) -> Result<Parts<'_>, &'static str> {
     let parts = url.trim().trim_matches(['"', '\'']).split_once("://");
     let Some((scheme @ ("mongodb" | "mongodb+srv"), rest)) = parts else {
         return Err("`url` must begin with mongodb:// or mongodb+srv://");
     };
+    if rest.to_lowercase().contains("tlscertificatekeyfilepassword=") {
+        return Err(
+            "`url` has a password for a key file; decrypt the key with `openssl pkey` instead",
+        );
+    }
+    let is_option = |text: &str| {
+        let name = text.split('=').next().unwrap_or_default().to_lowercase();
+        !text.contains('@') || FREE_TEXT.contains(&name.as_str())
+    };
     // Both a password and an option may contain `@`. Options follow hosts, which have no other signs.
     let begins_with_hosts = |text: &str| {
-        let hosts = text.split(['/', '?']).next().unwrap_or_default();
+        let (start, options) = text.split_once('?').unwrap_or((text, ""));
+        let hosts = start.split('/').next().unwrap_or_default();
         let is_port = |port: &str| port.parse::<u16>().is_ok() || port.ends_with(']');
         hosts.split(',').all(|host| host.rsplit_once(':').is_none_or(|(_, port)| is_port(port)))
-            && text.split_once('@').is_none_or(|(to, _)| to.contains('?') && to.contains('='))
+            && !start.contains('@')
+            && options.split('&').all(is_option)
     };
     let mut starts = [0].into_iter().chain(rest.match_indices('@').map(|(at, _)| at + 1));
     let start = starts.find(|start| begins_with_hosts(&rest[*start..]));
@@ -73,6 +112,8 @@ mod tests {
             ("100%", "100%25"),
             ("%é", "%25%C3%A9"),
             ("%ff", "%25ff"),
+            ("p@ss?w=1", "p%40ss%3Fw%3D1"),
+            ("123?w=1", "123%3Fw%3D1"),
             ("12/3", "12%2F3"),
             ("a?b=c:%41", "a%3Fb%3Dc%3A%2541"),
         ] {
@@ -90,6 +131,10 @@ mod tests {
             normalize(atlas, login).unwrap(),
             "mongodb+srv://me:%2541@c.example/?w=majority"
         );
+        let tuned = "mongodb://a/?compressors=zstd&tls=true&3t.uriVersion=3&timeoutMS=5&";
+        assert_eq!(normalize(tuned, None).unwrap(), "mongodb://a/?tls=true");
+        let key = check_written("mongodb://a/?tlsCertificateKeyFilePassword=x");
+        assert!(key.unwrap_err().contains("openssl"));
         let anonymous = "mongodb://a:1/?appName=me@home";
         assert_eq!(normalize(anonymous, None).unwrap(), anonymous);
         assert!(normalize("localhost:27017", None).unwrap_err().contains("mongodb://"));

@@ -7,10 +7,11 @@ use mongodb::bson::rawdoc;
 use tokio::sync::mpsc;
 
 use super::client::Client;
-use super::errors::{Failure, TOKEN_REFUSED, TOO_LARGE};
+use super::errors::{Failure, HISTORY_LOST, TOKEN_REFUSED, TOO_LARGE};
 use super::event::Event;
-use super::lookup::{self, Pending};
-use super::pipeline::Pipeline;
+use super::lookup::{self, Clustered, Pending};
+use super::moves::Moves;
+use super::pipeline::{EVENTS_PER_REPLY, Pipeline};
 use super::position::{Position, time_of};
 use super::reply::{Reply, raw, timestamp};
 use super::selection::Selection;
@@ -34,6 +35,7 @@ pub(super) struct Watcher {
     pub(super) selection: Arc<Selection>,
     /// The most that the server offers.
     pub(super) best: Pipeline,
+    pub(super) is_sharded: bool,
     /// After what was sent.
     pub(super) position: Position,
     pub(super) portions: mpsc::Sender<Result<Portion>>,
@@ -48,6 +50,9 @@ struct Attempt {
     repeats: bool,
     /// Of an event whose last is still to come.
     fragments: Vec<Bytes>,
+    /// In a sharded cluster.
+    moves: Option<Moves>,
+    clustered: Clustered,
 }
 
 impl Watcher {
@@ -55,13 +60,15 @@ impl Watcher {
     /// cluster time; after that, the error is `Gone`.
     pub(super) async fn run(mut self) {
         // Splitting slows the server for every event, so it begins with the first that needs it.
-        let (mut pipeline, mut refused) = (self.best.min(Pipeline::Images), None);
+        let usual = self.best.min(Pipeline::Images);
+        let (mut pipeline, mut refused) = (usual, None);
         let failure = loop {
+            let start = self.position.token.clone();
             let Err(failure) = self.follow(pipeline, refused).await else {
-                // Invalidated: the database was dropped.
-                refused = None;
+                (pipeline, refused) = (pipeline.max(usual), None);
                 continue;
             };
+            refused.take_if(|_| self.position.token != start);
             let is_large = failure.code == Some(TOO_LARGE);
             // Without splitting, the token of an event that was split is refused, too.
             let is_refused = failure.is_one_of(&TOKEN_REFUSED) && refused.is_none();
@@ -71,11 +78,12 @@ impl Watcher {
                 }
                 (Pipeline::Images | Pipeline::Split, _) if is_large => {
                     tracing::warn!(
-                        "an event is too large for this server; going on without images"
+                        "an event is too large for this server; passing it without images"
                     );
                     pipeline = Pipeline::Plain;
                 }
                 _ if is_refused => refused = failure.code,
+                _ if failure.is_one_of(&HISTORY_LOST) && self.client.turn_to_primary() => {}
                 _ => break failure,
             }
         };
@@ -83,6 +91,7 @@ impl Watcher {
         drop(self.portions.send(Err(failure.into())).await);
     }
 
+    /// Ends if the database is dropped, or when an event that was too large with images has passed.
     async fn follow(&mut self, pipeline: Pipeline, refused: Option<i32>) -> Result<(), Failure> {
         let token = self.position.token.clone();
         let start = match refused {
@@ -90,15 +99,26 @@ impl Watcher {
             Some(_) => rawdoc! { "startAtOperationTime": timestamp(time_of(&token)?) },
         };
         let mut cursor = pipeline.open(&self.client, &self.selection, start).await?;
-        let mut attempt =
-            Attempt { pipeline, refused, repeats: refused.is_some(), fragments: Vec::new() };
+        let mut attempt = Attempt {
+            pipeline,
+            refused,
+            repeats: refused.is_some(),
+            fragments: Vec::new(),
+            moves: self.is_sharded.then(|| Moves::new(self.position.reached)),
+            clustered: Clustered::default(),
+        };
+        let (is_reduced, mut events) = (pipeline == Pipeline::Plain && pipeline != self.best, 0);
         let mut first = cursor.next().await?.filter(|reply| !reply.documents.is_empty());
         loop {
             let reply = if first.is_some() { first.take() } else { cursor.next().await? };
-            match reply {
-                Some(reply) => self.take(reply, &mut attempt).await?,
-                None if self.position.token == token => return Err(ended().into()),
-                None => return Ok(()),
+            let Some(reply) = reply else {
+                return if self.position.token == token { Err(ended().into()) } else { Ok(()) };
+            };
+            events += reply.documents.len();
+            let has_passed = reply.documents.is_empty() || events >= EVENTS_PER_REPLY as usize;
+            self.take(reply, &mut attempt).await?;
+            if is_reduced && has_passed && events > 0 {
+                return Ok(());
             }
         }
     }
@@ -113,7 +133,8 @@ impl Watcher {
         let mut token = reply.token.filter(|_| attempt.fragments.is_empty());
         let mut count = events.len();
         loop {
-            while !lookup::fill(&self.client, &self.selection, &mut events[..count]).await? {
+            let (client, clustered) = (&self.client, &mut attempt.clustered);
+            while !lookup::fill(client, &self.selection, clustered, &mut events[..count]).await? {
                 count /= 2;
             }
             let rest = events.split_off(count);
@@ -141,7 +162,7 @@ impl Attempt {
     ) -> Result<Option<Pending>, Malformed> {
         // The server waits for the next request meanwhile, so no more is read than needed.
         let is_insert = Document::new(&document)?.get("operationType") == Bson::String(b"insert");
-        if is_insert && !self.repeats && self.pipeline != Pipeline::Split {
+        if is_insert && !self.repeats && self.pipeline != Pipeline::Split && self.moves.is_none() {
             return Ok(Some(Pending { event: document, needs_lookup: false, found: None }));
         }
         let event = Event::parse(&document)?;
@@ -157,7 +178,8 @@ impl Attempt {
             return self.complete(document_of(fields).into(), position);
         }
         self.repeats = self.repeats && !position.is_before(event.token)?;
-        let needs_lookup = event.needs_lookup();
+        let may_exist = self.moves.as_mut().map_or(Ok(false), |moves| moves.may_end_one(&event))?;
+        let needs_lookup = may_exist || event.operation == "update" && event.document.is_none();
         Ok((!self.repeats).then_some(Pending { event: document, needs_lookup, found: None }))
     }
 }

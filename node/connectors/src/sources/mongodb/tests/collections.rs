@@ -60,3 +60,43 @@ async fn a_drop_or_a_rename_is_a_loss_of_its_collection() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_chunk_leaves_later_inserts_to_the_stream() {
+    let server = Deployment::start(NEWEST, 1, "").await;
+    insert_into(&server, &["shop.a"]).await;
+    let mut export = Export::start(&server.url, SHOP).await;
+    let mut chunk = export.source.chunk(&export.shard, 0, &[]).await.unwrap();
+    let mut out = BatchBuilder::default();
+    chunk.page(&mut out, 1 << 20).await.unwrap();
+    server.collection("a").insert_one(doc! { "_id": 2 }).await.unwrap();
+    assert_eq!(summary(&export.changes().await.unwrap()), ["insert a 2"]);
+    assert!(chunk.page(&mut out, 1 << 20).await.unwrap().done);
+    assert_eq!(summary(&described(&out)), ["snapshot a 1"]);
+    for (only, rows) in [("a", 2), ("dropped", 0)] {
+        assert_eq!(
+            export.source.anchor_of(&export.shard, only).await.unwrap().rows_estimated,
+            rows
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_clustered_collection_is_read_whole_and_looked_up_without_a_scan() {
+    let server = Deployment::start(NEWEST, 1, "").await;
+    let index = doc! { "key": { "_id": 1 }, "unique": true };
+    server.run("shop", doc! { "create": "a", "clusteredIndex": index }).await;
+    let (collection, ids) = (server.collection("a"), ids_of_all_types());
+    collection.insert_many(ids.iter().map(|id| doc! { "_id": id })).await.unwrap();
+    let mut export = Export::start(&server.url, &format!("{SHOP}\nchunk-bytes = 1024")).await;
+    let rows = export.rows("").await;
+    assert_eq!([rows.len(), state(&rows).len()], [ids.len(); 2]);
+
+    let far_apart = doc! { "_id": { "$in": [1, true] } };
+    collection.update_many(far_apart, doc! { "$set": { "b": 1 } }).await.unwrap();
+    server.run("shop", doc! { "profile": 2 }).await;
+    assert_eq!(export.changes().await.unwrap().len(), 2);
+    let profile = server.collection("system.profile");
+    let short = doc! { "command.find": "a", "docsExamined": { "$lt": 5 } };
+    assert_eq!(profile.count_documents(short).await.unwrap(), 2);
+}

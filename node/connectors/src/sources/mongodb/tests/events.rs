@@ -67,3 +67,24 @@ async fn the_largest_documents_and_events_arrive() {
     assert_eq!(changes.len(), 10);
     assert!(state(&changes) == state(&export.rows("plain").await));
 }
+
+#[tokio::test]
+async fn images_return_after_an_event_that_the_server_cannot_split() {
+    let server = Deployment::start(NEWEST, 1, "").await;
+    let kept = server.collection_with_images("kept").await;
+    kept.insert_one(doc! { "_id": 1 }).await.unwrap();
+    let export = Export::start(&server.url, SHOP).await;
+    refuse(&server.servers[0].address, 2, errors::TOO_LARGE).await;
+    let mut stream = export.source.stream(&export.shard, &export.position).await.unwrap();
+    let end = Instant::now() + TIMEOUT;
+    for looked_up in [true, false] {
+        kept.update_one(doc! {}, doc! { "$inc": { "n": 1 } }).await.unwrap();
+        let mut out = BatchBuilder::default();
+        while out.is_empty() && Instant::now() < end {
+            stream.read(&mut out, 1 << 20, TIMEOUT).await.unwrap();
+        }
+        // Without events: the stream has caught up.
+        stream.read(&mut out, 1 << 20, TIMEOUT).await.unwrap();
+        assert_eq!(described(&out)[0]["looked_up"], looked_up);
+    }
+}

@@ -21,8 +21,14 @@ async fn a_refused_token_is_replaced_by_its_time_on_record() {
     export.source = open(&server.url, &format!("{SHOP}\nexclude = ['x']")).await.unwrap();
     assert_eq!(summary(&export.changes().await.unwrap()), ["insert a 3"]);
     let [(_, token), (_, patterns)] = &export.losses[..] else { panic!("{:?}", export.losses) };
-    assert_has(&format!("{token:?}"), &["error 280", "went on from its cluster time"]);
+    assert!(token.detail.contains("error 280") && token.mended.is_empty(), "{token:?}");
     assert!(patterns.detail.contains("`exclude`") && patterns.mended.is_empty(), "{patterns:?}");
+
+    // With and without splitting.
+    refuse(&server.servers[0].address, 2, 260).await;
+    server.collection("a").insert_one(doc! { "_id": 4 }).await.unwrap();
+    assert_eq!(summary(&export.changes().await.unwrap()), ["insert a 4"]);
+    assert_has(&format!("{:?}", export.losses[2]), &["error 260", "went on from its cluster time"]);
 }
 
 #[tokio::test]
@@ -76,6 +82,14 @@ async fn a_chunk_and_the_stream_continue_through_elections() {
     let mut secondary =
         Export::start(&format!("{}&readPreference=secondary", server.url), SHOP).await;
     assert_eq!(secondary.rows("").await.len(), 300);
+    // Only the primary's oplog counts as too short.
+    for member in &server.servers[1..] {
+        refuse(&member.address, 9, 286).await;
+    }
+    assert_eq!(secondary.changes().await.unwrap().len(), 0);
+    for member in &server.servers[1..] {
+        refuse(&member.address, 0, 286).await;
+    }
     let mut chunk = export.source.chunk(&export.shard, 0, &[]).await.unwrap();
     let (mut out, end) = (BatchBuilder::default(), Instant::now() + TIMEOUT);
     chunk.page(&mut out, 1 << 20).await.unwrap();
