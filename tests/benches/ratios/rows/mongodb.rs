@@ -1,7 +1,8 @@
-//! P15: MongoDB to files, compared with Debezium's engine and with the bare driver.
+//! P15: MongoDB to files, compared with Debezium's engine, with the Java driver writing to a file, and with
+//! a driver that only counts the events, whose rate is that of the server.
 //!
-//! Each catches up with the same inserts, alone: the two processes are frozen while these are made and
-//! while another reads. The bare driver only counts the events, so its rate is that of the server.
+//! Each catches up with the same inserts, alone: the processes are frozen while these are made and
+//! while another reads.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -10,26 +11,22 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use mongodb::bson::{DateTime, Document, doc};
 use tidegate_tests::debezium;
-use tidegate_tests::mongodb_server::{Mongodb, NEWEST};
+use tidegate_tests::mongodb_server::{Mongodb, OPTIMIZED};
+use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
 use crate::bench::{Bench, Better, Goal, Outcome, float, require, timed};
 use crate::machine::{cpu_seconds, memory};
 use crate::node::{Node, Start, delivered, signal};
 
-const GOALS: [Goal; 3] = [
-    Goal {
-        id: "P15.rate",
-        what: "MongoDB to files, to a driver that only counts",
-        goal: 0.9,
-        better: Better::Higher,
-        unit: "changes/s",
-    },
+const GOALS: [Goal; 4] = [
+    rate("P15.rate", "MongoDB to files, to the Java driver writing to a file"),
+    rate("P15.server", "MongoDB to files, to a driver that only counts"),
     sixth("P15.cpu", "MongoDB to files, CPU to Debezium's", "s per million"),
     sixth("P15.memory", "MongoDB to files, peak memory to Debezium's", "MiB"),
 ];
 /// Of about 200 bytes, in each round.
-const DOCUMENTS: u64 = 500_000;
+const DOCUMENTS: u64 = 1_000_000;
 const INSERTED_AT_ONCE: u64 = 5_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,16 +40,20 @@ const DEBEZIUM: [&str; 6] = [
     "poll.interval.ms=10",
 ];
 
+const fn rate(id: &'static str, what: &'static str) -> Goal {
+    Goal { id, what, goal: 0.9, better: Better::Higher, unit: "changes/s" }
+}
+
 const fn sixth(id: &'static str, what: &'static str, unit: &'static str) -> Goal {
     Goal { id, what, goal: 0.167, better: Better::Lower, unit }
 }
 
 pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
-    let (server, folder) = (Mongodb::start(NEWEST, 1, "").await, bench.folder()?);
+    let (server, folder) = (Mongodb::start(OPTIMIZED, 1, "").await, bench.folder()?);
     server.collection("orders").insert_one(order(0)).await?;
-    let peer = debezium::start(&server.url, &DEBEZIUM, &folder.join("records"))?;
-    let (java, mut records) =
-        (peer.id().ok_or("Java has ended")?, File::open(folder.join("records"))?);
+    let [records, events] = ["records", "events"].map(|name| folder.join(name));
+    let mut engine = (debezium::start(&server.url, &DEBEZIUM, &records)?, File::open(records)?);
+    let mut driver = (debezium::start_driver(&server.url, &events)?, File::open(events)?);
     let mut node = Node::start(&folder, Start::default()).await?;
     node.apply(&format!(
         "name = 'shop'\n[source]\nkind = 'mongodb'\nurl = '{}'\ndatabase = 'shop'\n\
@@ -65,15 +66,17 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
     let mut deliver =
         async |total| node.until("shop", POLL_INTERVAL, |it| delivered(it, "jsonl") == total).await;
     released(pid, deliver(total)).await?;
-    released(java, read_lines(&mut records, 1)).await?;
+    let_write(&mut engine, 1).await?;
+    let_write(&mut driver, 1).await?;
     let mut rounds = Vec::new();
     for round in 0..bench.rounds {
-        let bare = Box::pin(insert_and_count(&server)).await?;
+        let counted = Box::pin(insert_and_count(&server)).await?;
         total += DOCUMENTS;
-        let ours = released(pid, deliver(total)).await?;
-        let [_, cpu, peak] = released(java, read_lines(&mut records, DOCUMENTS)).await?;
-        bench.round(&GOALS[0], round, ours[0], bare);
-        rounds.push((ours, [bare, cpu, peak]));
+        let [rate, cpu, peak] = released(pid, deliver(total)).await?;
+        let [bare, ..] = let_write(&mut driver, DOCUMENTS).await?;
+        let [_, their_cpu, their_peak] = let_write(&mut engine, DOCUMENTS).await?;
+        bench.round(&GOALS[0], round, rate, bare);
+        rounds.push(([rate, rate, cpu, peak], [bare, counted, their_cpu, their_peak]));
     }
     for (at, goal) in GOALS.iter().enumerate() {
         let (ours, theirs): (Vec<_>, Vec<_>) = rounds.iter().map(|it| (it.0[at], it.1[at])).unzip();
@@ -82,7 +85,12 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
     Ok(())
 }
 
-/// Lets a process run until `done`. Returns its figures in the order of [`GOALS`].
+/// Lets a peer run until its output has so many more lines.
+async fn let_write((peer, output): &mut (Child, File), lines: u64) -> Outcome<[f64; 3]> {
+    released(peer.id().ok_or("Java has ended")?, read_lines(output, lines)).await
+}
+
+/// Lets a process run until `done`. Returns its rate, its CPU time and its peak memory.
 async fn released(pid: u32, done: impl Future<Output = Outcome<()>>) -> Outcome<[f64; 3]> {
     let before = cpu_seconds(pid)?;
     signal(pid, "CONT")?;
@@ -92,7 +100,7 @@ async fn released(pid: u32, done: impl Future<Output = Outcome<()>>) -> Outcome<
     Ok([float(DOCUMENTS) / seconds, cpu, memory(pid, "VmHWM")? / float(1 << 20)])
 }
 
-/// Returns the rate of the bare driver.
+/// Returns the rate at which the events are counted.
 async fn insert_and_count(server: &Mongodb) -> Outcome<f64> {
     let database = server.client.database("shop");
     let mut replies = database.aggregate([doc! { "$changeStream": {} }]).batch().await?;
@@ -117,7 +125,7 @@ async fn read_lines(file: &mut File, wanted: u64) -> Outcome<()> {
         file.read_to_end(&mut new)?;
         lines += new.drain(..).filter(|byte| *byte == b'\n').count() as u64;
     }
-    require(lines == wanted, "Debezium writes each change once")
+    require(lines == wanted, "a peer writes each change once")
 }
 
 fn order(number: u64) -> Document {
