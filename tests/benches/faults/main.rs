@@ -84,8 +84,9 @@ fn run_faults(flags: Flags) -> Outcome<ExitCode> {
     if flags.table {
         extras.parts.push(Extra::Table);
     }
-    // Released versions know no certificates.
+    // Released versions know neither certificates nor MongoDB.
     extras.secured = flags.next.is_none();
+    extras.parts.extend(flags.next.is_none().then_some(Extra::Collection));
     let plan = Plan {
         arena: ArenaConfig {
             seed,

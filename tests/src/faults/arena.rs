@@ -10,9 +10,7 @@ use tidegate_proto::v1::{Shard, SnapshotState};
 use tokio::time::{Instant, sleep};
 
 use super::before::{BANK_SHARD, ClusterState};
-use super::exports::{
-    BANK, GENERATED, ITEMS, SHARDS, generated_source, jsonl_folder, shard_count, sinks,
-};
+use super::exports::{BANK, GENERATED, SHARDS, generated_source, jsonl_folder, shard_count, sinks};
 use super::split::SplitExport;
 use crate::Outcome;
 use crate::certificates::Renewal;
@@ -59,8 +57,8 @@ pub struct Arena {
     /// Follows the bank.
     pub bank: Subscriber<Ledger>,
     pub(super) teller: Teller,
-    /// Writes to the DynamoDB table and follows it, if there is one.
-    pub(super) items: Option<(Scribe, Subscriber<Items>)>,
+    /// For each store of the world: what writes to it, and what follows it.
+    pub(super) items: Vec<(Scribe, Subscriber<Items>)>,
     /// The export whose shard was split last.
     pub(super) split_export: SplitExport,
     /// The memory that nodes use.
@@ -119,10 +117,10 @@ impl Arena {
             sinks(&world, BANK)
         ));
         let addresses = world.cluster.addresses();
-        if let Some(table) = &world.table {
-            let source = table.source();
-            let sinks = sinks(&world, ITEMS);
-            world.cluster.apply(&format!("name = \"{ITEMS}\"\n[source]\n{source}{sinks}"));
+        for store in &world.stores {
+            let (export, source) = (store.export(), store.source());
+            let sinks = sinks(&world, export);
+            world.cluster.apply(&format!("name = \"{export}\"\n[source]\n{source}{sinks}"));
         }
         let watch = Watch::start(addresses.clone(), folder);
         let judge = Generated::new(&generator)?;
@@ -131,10 +129,11 @@ impl Arena {
         // Snapshot rows come in no order, so the first transfer waits until they are captured.
         until_snapshots_are_read(&watch, shard_count(&world)).await?;
         let teller = Teller::start(Arc::clone(&world.documents), config.seed).await?;
-        let items = world.table.as_ref().map(|table| {
-            let follows = Subscriber::start(ITEMS, addresses, Items::default());
-            (Scribe::start(table, config.seed), follows)
+        let items = world.stores.iter().map(|store| {
+            let follows = Subscriber::start(store.export(), addresses.clone(), Items::default());
+            (Scribe::start(store, config.seed), follows)
         });
+        let items = items.collect();
         let memory = Memory::with_bound(MEMORY_BYTES_MAX);
         let next = config.next.clone();
         let split_export = SplitExport::default();
@@ -288,7 +287,7 @@ impl Arena {
     pub fn check(&mut self) -> Outcome<()> {
         self.generated.check()?;
         self.bank.check()?;
-        if let Some((scribe, items)) = &self.items {
+        for (scribe, items) in &self.items {
             scribe.check()?;
             items.check()?;
         }
@@ -324,7 +323,7 @@ impl Arena {
         self.split_export.set_may_rewind(may);
         self.generated.set_may_rewind(may);
         self.bank.set_may_rewind(may);
-        if let Some((_, items)) = &self.items {
+        for (_, items) in &self.items {
             items.set_may_rewind(may);
         }
         self.watch.set_may_rewind(may);
@@ -341,7 +340,7 @@ impl Arena {
     pub(super) fn reset_gaps(&self) {
         self.generated.reset_gaps();
         self.bank.reset_gaps();
-        if let Some((_, items)) = &self.items {
+        for (_, items) in &self.items {
             items.reset_gaps();
         }
     }

@@ -4,15 +4,13 @@ use std::path::{Path, PathBuf};
 
 use tidegate_connectors::sources::datagen::DatagenConfig;
 
-use crate::world::{Broker, World};
+use crate::world::{Broker, Store, World};
 
 /// The export of generated changes, and how many shards it has.
 pub(super) const GENERATED: &str = "generated";
 pub(super) const SHARDS: u32 = 6;
 /// The export of the bank. It has one shard, so that transfers stay in order.
 pub(super) const BANK: &str = "bank";
-/// The export of a DynamoDB table.
-pub(super) const ITEMS: &str = "items";
 
 /// How many shards these exports have in all.
 pub(super) fn shard_count(world: &World) -> usize {
@@ -37,7 +35,7 @@ pub(super) fn generated_source(config: &DatagenConfig) -> String {
 /// The names of the exports.
 pub(super) fn exports_of(world: &World) -> Vec<&'static str> {
     let always = [GENERATED, BANK].into_iter();
-    always.chain(world.table.is_some().then_some(ITEMS)).collect()
+    always.chain(world.stores.iter().map(Store::export)).collect()
 }
 
 /// The names of the sinks of each export.

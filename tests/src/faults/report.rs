@@ -32,7 +32,7 @@ struct Setting {
     #[serde(default)]
     sinks: String,
     #[serde(default)]
-    table: bool,
+    stores: Vec<String>,
 }
 
 impl Run {
@@ -47,7 +47,7 @@ impl Run {
             nodes: plan.arena.nodes,
             rate: plan.arena.rate,
             sinks: sinks.map(|(_, words)| words).collect(),
-            table: plan.arena.extras.has(Extra::Table),
+            stores: done.verdict.stores.keys().cloned().collect(),
         };
         let minutes = plan.length.as_secs_f64() / 60.0;
         Self { seed: plan.arena.seed, minutes, setting, done }
@@ -94,28 +94,25 @@ impl Runs {
 
     fn head(&self) -> String {
         let Some(Run { setting, .. }) = self.0.first() else { return String::new() };
-        let Setting { measured, nodes, rate, sinks, table } = setting;
+        let Setting { measured, nodes, rate, sinks, stores } = setting;
         let run = |run: &Run| {
             format!("- `make faults SEED={} MINUTES={} RATE={rate}`\n", run.seed, run.minutes)
         };
         let runs: String = self.0.iter().map(run).collect();
-        let sum = |of: fn(&Verdict) -> u64| -> u64 {
+        let sum = |of: &dyn Fn(&Verdict) -> u64| -> u64 {
             self.0.iter().map(|run| of(&run.done.verdict)).sum()
         };
-        let (generated, bank) = (sum(|it| it.generated), sum(|it| it.bank));
-        let (sources, items) = match table {
-            true => {
-                ("a bank and a table in DynamoDB", format!(", {} of the table", sum(|it| it.items)))
-            }
-            false => ("a bank", String::new()),
-        };
+        let (generated, bank) = (sum(&|it| it.generated), sum(&|it| it.bank));
+        let sources: String = stores.iter().map(|store| format!(", items in `{store}`")).collect();
+        let of_store = |store| format!(", {} of `{store}`", sum(&|it| it.stores[store]));
+        let items: String = stores.iter().map(String::as_str).map(of_store).collect();
         let count: usize = self.0.iter().map(|run| run.done.rounds.len()).sum();
         let renewals: usize = self.0.iter().map(|run| run.done.renewals).sum();
         let memory = self.0.iter().map(|run| run.done.memory_bytes).max().unwrap_or(0) >> 20;
         format!(
             "Measured {measured}, with the `FAULTS` of the table:\n\n{runs}\n\
              {nodes} nodes, each in its own network; six generated shards of {rate} changes a\n\
-             second each, {sources}; each goes to a lake on S3, to jsonl files{sinks} and to a\n\
+             second each{sources} and a bank; each goes to a lake on S3, to jsonl files{sinks} and to a\n\
              subscriber. {count} faults, all of them shown to have happened. Nothing was lost:\n\
              {generated} generated changes{items} and {bank} of the bank arrived once and in order at the\n\
              subscriber and in every sink, as they were written. The largest\n\
@@ -168,7 +165,7 @@ mod tests {
             renewals: 0,
         };
         let measured = measured.to_owned();
-        let setting = Setting { measured, nodes: 3, rate: 1, sinks: String::new(), table: false };
+        let setting = Setting { measured, nodes: 3, rate: 1, sinks: String::new(), stores: vec![] };
         Run { seed, minutes: 1.0, setting, done }
     }
 

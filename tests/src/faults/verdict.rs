@@ -13,7 +13,7 @@ use tidegate_proto::v1::{Checkpoint, Shard};
 use tokio::time::sleep;
 
 use super::arena::Arena;
-use super::exports::{BANK, GENERATED, ITEMS, exports_of, jsonl_folder, sinks_of};
+use super::exports::{BANK, GENERATED, exports_of, jsonl_folder, sinks_of};
 use crate::Outcome;
 use crate::feed::Received;
 use crate::lake::latest;
@@ -24,15 +24,15 @@ use crate::oracle::{
 use crate::world::{Broker, Database};
 
 /// How much was compared.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Verdict {
     /// Generated changes, each at its subscriber and in all sinks.
     pub generated: u64,
     /// Changes of the bank, likewise.
     pub bank: u64,
-    /// Changes of the table in DynamoDB, likewise; 0 if there was none.
+    /// Changes of each store, likewise, by its export.
     #[serde(default)]
-    pub items: u64,
+    pub stores: BTreeMap<String, u64>,
 }
 
 /// What is compared once everything has stopped.
@@ -41,9 +41,7 @@ struct FinalState {
     bank: Received<Ledger>,
     /// The accounts, as the bank knows them.
     accounts: Totals,
-    /// What the subscriber received of the DynamoDB table, and what is in it; `None` if there is
-    /// none.
-    items: Option<(Received<Items>, Versions)>,
+    stores: Vec<Stored>,
     /// Copied from the bucket.
     lake: PathBuf,
     jsonl: PathBuf,
@@ -51,6 +49,14 @@ struct FinalState {
     broker: Option<Broker>,
     /// By sink and shard, the sequence that it must have reached.
     wanted: BTreeMap<&'static str, BTreeMap<String, u64>>,
+}
+
+/// The items of one store.
+struct Stored {
+    export: &'static str,
+    /// By the subscriber.
+    received: Received<Items>,
+    written: Versions,
 }
 
 /// Reads the changes of an export from a sink that shows them as JSON. Takes the export, then
@@ -89,10 +95,11 @@ pub(super) async fn judge(mut arena: Arena) -> Outcome<Verdict> {
     let wanted = sinks.map(|sink| (sink, required(&arena, sink, &received))).collect();
     let Arena { mut world, generated, bank, teller, items, watch, .. } = arena;
     let accounts = teller.stop().await?;
-    let items = match items {
-        Some((scribe, follows)) => Some((follows.finish()?, scribe.stop().await?)),
-        None => None,
-    };
+    let mut stores = Vec::new();
+    for (store, (scribe, follows)) in world.stores.iter().zip(items) {
+        let (received, written) = (follows.finish()?, scribe.stop().await?);
+        stores.push(Stored { export: store.export(), received, written });
+    }
     drop(watch);
     // Killed, so that sinks are read as a crash leaves them.
     for number in 0..world.size() {
@@ -104,7 +111,7 @@ pub(super) async fn judge(mut arena: Arena) -> Outcome<Verdict> {
         (jsonl_folder(&world), world.database.take(), world.broker.take());
     let (generated, bank) = (generated.finish()?, bank.finish()?);
     let state =
-        FinalState { generated, bank, accounts, items, lake, jsonl, database, broker, wanted };
+        FinalState { generated, bank, accounts, stores, lake, jsonl, database, broker, wanted };
     let verdict = tokio::task::spawn_blocking(move || state.judge()).await?;
     drop(world);
     verdict
@@ -115,7 +122,7 @@ pub(super) async fn judge(mut arena: Arena) -> Outcome<Verdict> {
 async fn stop_writes(arena: &mut Arena) -> Outcome<BTreeMap<String, u64>> {
     arena.check()?;
     arena.teller.pause();
-    if let Some((scribe, _)) = &arena.items {
+    for (scribe, _) in &arena.items {
         scribe.pause();
     }
     // The last writes end and arrive.
@@ -161,9 +168,9 @@ impl FinalState {
         same("the bank's feed", self.bank.judge.accounts(), &self.accounts)?;
         same("the bank in the lake", &bank_in_lake(&self.lake, BANK)?, &self.accounts)?;
         self.generated_in_lake()?;
-        if let Some((received, written)) = &self.items {
-            same("the table's feed", &received.judge.versions(), written)?;
-            same("the table in the lake", &items_in_lake(&self.lake, ITEMS)?, written)?;
+        for Stored { export, received, written } in &self.stores {
+            same(&format!("the feed of {export}"), &received.judge.versions(), written)?;
+            same(&format!("{export} in the lake"), &items_in_lake(&self.lake, export)?, written)?;
         }
         self.sink("jsonl", &|export, restarts_at, each| {
             jsonl(&self.jsonl.join(export), restarts_at, each)
@@ -178,10 +185,11 @@ impl FinalState {
                 topic(&broker.server, export, restarts_at, each)
             })?;
         }
+        let changes = |it: &Stored| (it.export.to_owned(), it.received.judge.changes);
         Ok(Verdict {
             generated: self.generated.judge.changes(),
             bank: self.bank.judge.changes,
-            items: self.items.as_ref().map_or(0, |(received, _)| received.judge.changes),
+            stores: self.stores.iter().map(changes).collect(),
         })
     }
 
@@ -199,7 +207,7 @@ impl FinalState {
         lines.balanced()?;
         same(&format!("the bank in {name}"), lines.accounts(), &self.accounts)?;
         same(&format!("the bank's sequences in {name}"), &last, &self.bank.sequences())?;
-        self.items_in(name, read)?;
+        self.stores.iter().try_for_each(|store| store.check_sink(name, read))?;
         let judge = &self.generated.judge;
         let restarts_at = |shard: &str, sequence| judge.restarts_at(shard, sequence);
         let last = read(GENERATED, &restarts_at, &mut |change| {
@@ -207,21 +215,6 @@ impl FinalState {
             checked.map_err(|why| format!("{name}: {why}").into())
         })?;
         self.has_enough(name, &last)
-    }
-
-    fn items_in(&self, name: &str, read: ReadChanges<'_>) -> Outcome<()> {
-        let Some((received, written)) = &self.items else { return Ok(()) };
-        let mut lines = Items::default();
-        let judge = &received.judge;
-        let last = read(ITEMS, &|_, sequence| judge.restarts_at(sequence), &mut |change| {
-            if judge.restarts_at(change.sequence) {
-                lines.rewind();
-            }
-            let document = Some(&change.line["document"]).filter(|it| !it.is_null());
-            lines.take(&change.line["key"].to_string(), document)
-        })?;
-        same(&format!("the table in {name}"), &lines.versions(), written)?;
-        same(&format!("the table's sequences in {name}"), &last, &received.sequences())
     }
 
     fn generated_in_lake(&self) -> Outcome<()> {
@@ -249,6 +242,23 @@ impl FinalState {
             }
         }
         Ok(())
+    }
+}
+
+impl Stored {
+    fn check_sink(&self, name: &str, read: ReadChanges<'_>) -> Outcome<()> {
+        let Self { export, received, written } = self;
+        let mut lines = Items::default();
+        let judge = &received.judge;
+        let last = read(export, &|_, sequence| judge.restarts_at(sequence), &mut |change| {
+            if judge.restarts_at(change.sequence) {
+                lines.rewind();
+            }
+            let document = Some(&change.line["document"]).filter(|it| !it.is_null());
+            lines.take(&change.line["key"].to_string(), document)
+        })?;
+        same(&format!("{export} in {name}"), &lines.versions(), written)?;
+        same(&format!("the sequences of {export} in {name}"), &last, &received.sequences())
     }
 }
 

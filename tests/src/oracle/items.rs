@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::Outcome;
 use crate::feed::{Judge, document_of};
-use crate::world::Table;
+use crate::world::Store;
 
 /// How many different items there are.
 const ITEMS: usize = 200;
@@ -123,9 +123,9 @@ pub struct Scribe {
 impl Scribe {
     /// Starts to write.
     #[must_use]
-    pub fn start(table: &Table, seed: u64) -> Self {
+    pub fn start(store: &Store, seed: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let task = tokio::spawn(work(table.clone(), StdRng::seed_from_u64(seed), stopped));
+        let task = tokio::spawn(work(store.clone(), StdRng::seed_from_u64(seed), stopped));
         Self { task, stop }
     }
 
@@ -154,7 +154,7 @@ impl Scribe {
 }
 
 async fn work(
-    table: Table,
+    store: Store,
     mut random: StdRng,
     stopped: watch::Receiver<bool>,
 ) -> Outcome<Versions> {
@@ -166,10 +166,7 @@ async fn work(
         let item = known.unwrap_or(Item { version: 0, exists: false });
         let exists = !(item.exists && random.random_bool(DELETES));
         let version = item.version + 1;
-        match exists {
-            true => table.put(&name, version).await?,
-            false => table.delete(&name).await?,
-        }
+        store.write(&name, exists.then_some(version)).await?;
         items.put(&key, Item { version, exists });
         tokio::time::sleep(PAUSE).await;
     }

@@ -21,6 +21,7 @@ mod gate;
 mod namespace;
 mod proxy;
 mod shim;
+mod store;
 mod switch;
 mod table;
 mod tun;
@@ -41,6 +42,7 @@ pub use gate::{Gate, GateCounts};
 pub use namespace::{is_isolated, run_isolated};
 pub use proxy::{Proxy, ProxyMode};
 pub use shim::Shim;
+pub use store::Store;
 pub use switch::{Counts, Departures, Host, Link, Rule, Switch};
 pub use table::{Table, dynamodb_client};
 pub use tun::Wires;
@@ -55,15 +57,13 @@ use crate::setup::Setup;
 
 /// The host of tests, the CLI and subscribers.
 pub const HARNESS: Host = Host(0);
-/// The host of the document store and the DynamoDB table.
+/// The host of the document store and the other stores.
 pub const SOURCE: Host = Host(100);
 /// The host of the bucket, the database and the broker.
 pub const SINK: Host = Host(101);
 /// Ports, the same on every node.
 const PORT: u16 = 7400;
 const METRICS_PORT: u16 = 7500;
-/// The port of the DynamoDB server.
-const TABLE_PORT: u16 = 8000;
 
 /// What a world has only if a test needs it.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +87,8 @@ pub enum Extra {
     Broker,
     /// There is a DynamoDB table beside the document store.
     Table,
+    /// There is a MongoDB collection beside the document store.
+    Collection,
     /// There is a file system for sinks that write files.
     Volume,
 }
@@ -112,8 +114,8 @@ pub struct World {
     pub database: Option<Database>,
     /// The broker, if there is one.
     pub broker: Option<Broker>,
-    /// The table, if there is one.
-    pub table: Option<Table>,
+    /// The table and the collection, if there are any.
+    pub stores: Vec<Store>,
     /// Where sinks write files, if not beside the nodes' logs.
     pub volume: Option<Volume>,
     /// The network between them.
@@ -195,13 +197,7 @@ impl World {
         let database = OptionFuture::from(extras.has(Extra::Database).then(Database::start));
         let database = database.await.transpose()?;
         let broker = OptionFuture::from(extras.has(Extra::Broker).then(Broker::start)).await;
-        let table = match extras.has(Extra::Table) {
-            true => {
-                let address = format!("{}:{TABLE_PORT}", SOURCE.address());
-                Some(Table::start(&Setup { address, ..source.clone() }).await?)
-            }
-            false => None,
-        };
+        let stores = Box::pin(Store::start_all(extras, &source)).await?;
         let documents = Arc::new(Documents::start_with(binaries, &source).await);
         let cluster = start_cluster(binaries, setups, extras).await;
         let _namespaces = namespaces;
@@ -211,7 +207,7 @@ impl World {
             bucket,
             database,
             broker,
-            table,
+            stores,
             volume: extras.has(Extra::Volume).then(|| Volume::create(folder.path())).transpose()?,
             wires,
             disks,

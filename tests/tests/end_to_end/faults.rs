@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidegate_tests::cluster::{binaries, cluster_lock};
 use tidegate_tests::faults::{ArenaConfig, Done, Kind, Plan, run};
-use tidegate_tests::world::{is_isolated, run_isolated};
+use tidegate_tests::world::{Extra, is_isolated, run_isolated};
 
 /// Its own name, to run it again.
 const NAME: &str = "faults::every_change_arrives_once_although_owners_and_leaders_fail";
@@ -23,6 +23,7 @@ async fn every_change_arrives_once_although_owners_and_leaders_fail() {
     let done = run_faults(20_261_121, 300, kinds).await;
     assert_eq!(done.rounds.len(), count);
     assert!(done.verdict.generated > 10_000, "{:?}", done.verdict);
+    assert!(done.verdict.stores["mongodb"] > 100, "{:?}", done.verdict);
 }
 
 /// Runs the test of this name again in a network of its own, while no other test runs a cluster.
@@ -39,7 +40,8 @@ pub(crate) async fn reran_isolated(name: &str) -> bool {
 
 /// Runs three nodes with one fault of each kind. Panics on a violation.
 pub(crate) async fn run_faults(seed: u64, rate: u32, kinds: Vec<Kind>) -> Done {
-    let extras = Kind::need(&kinds);
+    let mut extras = Kind::need(&kinds);
+    extras.parts.push(Extra::Collection);
     let arena = ArenaConfig { seed, nodes: 3, rate, extras, binaries: binaries(), next: None };
     let plan = Plan { arena, length: Duration::from_secs(1), kinds, log: |_| {} };
     run(&plan).await.unwrap_or_else(|violation| panic!("{violation:#?}"))
