@@ -1,5 +1,6 @@
 //! The certificates of a secured cluster, and how tests connect with them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -11,8 +12,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::Outcome;
 
-/// The certificate of this program's calls. Tests run one cluster at a time, so they share it.
-static CALLER: RwLock<Option<(PathBuf, Arc<Tls>)>> = RwLock::new(None);
+/// The certificate of this program's calls, by the address of the server.
+static CALLERS: RwLock<BTreeMap<String, Caller>> = RwLock::new(BTreeMap::new());
 
 /// The name of the client that tests call as.
 const CLIENT: &str = "tests";
@@ -36,9 +37,15 @@ pub struct Certificates {
     binary: PathBuf,
 }
 
+/// The certificate of an admin.
+#[derive(Clone)]
+struct Caller {
+    folder: PathBuf,
+    tls: Arc<Tls>,
+}
+
 impl Certificates {
-    /// Creates an authority in `folder`, and the certificate of an admin, which all calls of this
-    /// program use from then on.
+    /// Creates an authority in `folder`, and the certificate of an admin.
     ///
     /// # Panics
     ///
@@ -47,11 +54,23 @@ impl Certificates {
     pub fn create(folder: PathBuf, binary: PathBuf) -> Self {
         let created = Self { folder, binary };
         created.cert(&["create-ca"]);
-        let caller = created.client(CLIENT, &["--role", "admin"]);
-        let tls = Tls::open(Files::at(&caller).expect("the files are there"));
-        let tls = Arc::new(tls.expect("the certificate is valid"));
-        *CALLER.write().unwrap_or_else(PoisonError::into_inner) = Some((caller, tls));
+        created.cert(&["create-client", CLIENT, "--role", "admin"]);
         created
+    }
+
+    /// Calls of this program to `address` show the admin's certificate from now on. A process gives no
+    /// address to a second cluster.
+    ///
+    /// # Panics
+    ///
+    /// If its files are gone.
+    pub fn use_for(&self, address: &str) {
+        let folder = self.folder.join(CLIENT);
+        let mut callers = CALLERS.write().unwrap_or_else(PoisonError::into_inner);
+        callers.entry(address.to_owned()).or_insert_with(|| {
+            let tls = Tls::open(Files::at(&folder).expect("the files are there"));
+            Caller { tls: Arc::new(tls.expect("the certificate is valid")), folder }
+        });
     }
 
     /// The folder with the certificate of a node, which is created when first asked for.
@@ -112,16 +131,16 @@ impl Certificates {
     }
 }
 
-/// Calls of this program have no certificate from now on.
-pub fn forget_caller() {
-    *CALLER.write().unwrap_or_else(PoisonError::into_inner) = None;
+/// The environment in which the CLI calls `endpoints` with a certificate; empty unless their cluster is
+/// secured.
+#[must_use]
+pub fn environment(endpoints: &str) -> Option<(&'static str, PathBuf)> {
+    let mut addresses = endpoints.split(',').filter_map(|endpoint| endpoint.rsplit('/').next());
+    addresses.find_map(caller).map(|caller| ("TIDEGATE_TLS", caller.folder))
 }
 
-/// The environment in which the CLI calls with a certificate; empty without a secured cluster.
-#[must_use]
-pub fn environment() -> Option<(&'static str, PathBuf)> {
-    let caller = CALLER.read().unwrap_or_else(PoisonError::into_inner);
-    caller.as_ref().map(|(folder, _)| ("TIDEGATE_TLS", folder.clone()))
+fn caller(address: &str) -> Option<Caller> {
+    CALLERS.read().unwrap_or_else(PoisonError::into_inner).get(address).cloned()
 }
 
 /// Connects to a node when first used: encrypted if there is a certificate and the node accepts
@@ -132,8 +151,7 @@ pub fn environment() -> Option<(&'static str, PathBuf)> {
 /// If `address` is not host:port.
 pub fn channel(address: &str, set: impl FnOnce(Endpoint) -> Endpoint) -> Outcome<Channel> {
     let endpoint = set(Endpoint::from_shared(format!("http://{address}"))?);
-    let caller = CALLER.read().unwrap_or_else(PoisonError::into_inner);
-    let tls = caller.as_ref().map(|(_, tls)| Arc::clone(tls));
+    let tls = caller(address).map(|caller| caller.tls);
     let connector = Connector::new(tls, Plain::While(Arc::new(|| true)));
     Ok(endpoint.connect_with_connector_lazy(connector))
 }

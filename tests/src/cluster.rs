@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::Child;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::Outcome;
@@ -21,11 +21,20 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// The settings file that all nodes share, in the cluster's folder.
 const SETTINGS: &str = "node.toml";
 
-/// Waits until no other test of this binary runs a cluster, and keeps the others out while the
-/// guard lives: two cores are enough for one cluster.
-pub async fn cluster_lock() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::const_new(());
-    LOCK.lock().await
+/// How many tests of one binary may run a cluster at a time. Most wait more than they compute, so two
+/// cores are enough for two.
+const CLUSTERS_MAX: u8 = 2;
+
+static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
+
+/// Waits until this test may run a cluster, which it may while the result lives.
+pub async fn cluster_lock() -> Option<SemaphorePermit<'static>> {
+    CLUSTERS.acquire().await.ok()
+}
+
+/// Like [`cluster_lock`], and keeps all other clusters out: for tests that keep two cores busy.
+pub async fn machine_lock() -> Option<SemaphorePermit<'static>> {
+    CLUSTERS.acquire_many(CLUSTERS_MAX.into()).await.ok()
 }
 
 /// The nodes of a cluster. Dropping it kills them.
@@ -55,14 +64,6 @@ struct Node {
 struct Identity {
     flags: Vec<String>,
     environment: Option<(String, String)>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if self.certificates.is_some() {
-            certificates::forget_caller();
-        }
-    }
 }
 
 impl Cluster {
@@ -146,7 +147,6 @@ impl Cluster {
         setups: Vec<Setup>,
         settings: &str,
     ) -> Self {
-        certificates::forget_caller();
         std::fs::write(folder.path().join(SETTINGS), settings)
             .expect("the settings can be written");
         let nodes = setups.into_iter().enumerate().map(|(number, setup)| Node {
@@ -179,7 +179,9 @@ impl Cluster {
     /// If the CLI fails.
     pub fn certify(&mut self) {
         let folder = self.folder.path().join("certs");
-        self.certificates = Some(Certificates::create(folder, self.binaries.join("tidegate")));
+        let certificates = Certificates::create(folder, self.binaries.join("tidegate"));
+        self.addresses().iter().for_each(|address| certificates.use_for(address));
+        self.certificates = Some(certificates);
     }
 
     /// The authority of a cluster with certificates.
@@ -247,7 +249,9 @@ impl Cluster {
     /// What a node needs to belong to a cluster with certificates.
     fn identify(&mut self, number: usize, name: &str) -> Identity {
         let Some(certificates) = &self.certificates else { return Identity::default() };
-        let (host, _) = self.nodes[number].setup.address.rsplit_once(':').expect("host:port");
+        let address = &self.nodes[number].setup.address;
+        certificates.use_for(address);
+        let (host, _) = address.rsplit_once(':').expect("host:port");
         let folder = certificates.node(name, host);
         let flags = vec!["--tls".to_owned(), folder.to_string_lossy().into_owned()];
         let is_member = number == 0 || self.data(number).join("identity.json").exists();
@@ -405,7 +409,7 @@ impl Cluster {
         let mut command = tokio::process::Command::new(self.binaries.join("tidegate"));
         command.args(["--endpoint", &self.endpoints(), "feed", "tail", export]);
         command.args(["--from", "earliest", "--format", "json"]);
-        command.envs(certificates::environment());
+        command.envs(certificates::environment(&self.endpoints()));
         let process = command.stdout(out).stderr(Stdio::null()).kill_on_drop(true).spawn();
         process.expect("tidegate is built: cargo build --workspace --bins")
     }
@@ -535,7 +539,7 @@ pub fn cli_of(
     input: impl Into<Stdio>,
 ) -> Output {
     Command::new(binaries.join("tidegate"))
-        .envs(certificates::environment())
+        .envs(certificates::environment(endpoints))
         .args(["--output", "json", "--endpoint", endpoints])
         .args(arguments)
         .stdin(input)

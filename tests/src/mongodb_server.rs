@@ -1,5 +1,6 @@
 //! MongoDB deployments for tests.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -64,8 +65,10 @@ impl Server {
         let installed = format!(".cache/tidegate/servers/mongodb={version}");
         let installed = std::env::home_dir().unwrap_or_default().join(installed);
         let other = std::env::var("MONGODB").ok().filter(|_| version != OLDEST);
-        let mut command = Command::new("env");
-        command.args(prefix).arg(other.map_or(installed, PathBuf::from).join("bin").join(program));
+        let program = other.map_or(installed, PathBuf::from).join("bin").join(program);
+        let mut words = prefix.iter().map(OsStr::new).chain([program.as_os_str()]);
+        let mut command = Command::new(words.next().expect("there is the program"));
+        command.args(words);
         let folder = tempfile::tempdir().expect("a folder can be created");
         let (host, port) = address.split_once(':').expect("it has a port");
         let log = File::create(folder.path().join("log")).expect("the folder exists");

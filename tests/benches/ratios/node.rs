@@ -165,10 +165,10 @@ pub(crate) fn signal(pid: u32, name: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// A connection whose windows do not limit it. It connects at its first use: encrypted, if a secured
-/// cluster was started.
+/// A connection whose windows do not limit it. It connects at its first use: encrypted, if the
+/// server has a certificate.
 pub(crate) fn channel(address: &str) -> Outcome<Channel> {
-    if certificates::environment().is_some() {
+    if certificates::environment(address).is_some() {
         return certificates::channel(address, without_limits);
     }
     Ok(without_limits(Endpoint::from_shared(format!("http://{address}"))?).connect_lazy())

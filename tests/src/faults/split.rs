@@ -127,7 +127,7 @@ impl Arena {
         let cluster = &self.world.cluster;
         let mut command = Command::new(cluster.binaries().join("tidegate"));
         command.args(["--endpoint", &cluster.endpoints()]).args(arguments);
-        command.envs(certificates::environment());
+        command.envs(certificates::environment(&cluster.endpoints()));
         let ended = timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
         let what = arguments.join(" ");
         let output = ended.await.map_err(|_| format!("`{what}` did not end"))??;

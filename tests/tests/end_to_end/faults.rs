@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidegate_tests::cluster::{binaries, cluster_lock};
+use tidegate_tests::cluster::{binaries, machine_lock};
 use tidegate_tests::faults::{ArenaConfig, Done, Kind, Plan, run};
 use tidegate_tests::world::{Extra, is_isolated, run_isolated};
 
@@ -32,7 +32,7 @@ pub(crate) async fn reran_isolated(name: &str) -> bool {
     if is_isolated().unwrap() {
         return false;
     }
-    let _lock = cluster_lock().await;
+    let _lock = machine_lock().await;
     let ended = run_isolated([name, "--exact", "--nocapture"]).unwrap();
     assert!(ended.success(), "see above");
     true

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tidegate_tests::cluster::{binaries, cluster_lock};
+use tidegate_tests::cluster::{binaries, cluster_lock, machine_lock};
 use tidegate_tests::lake;
 use tidegate_tests::machine::{Machine, stdout_of};
 
@@ -140,7 +140,7 @@ JOB
 /// build has made are reused.
 #[tokio::test]
 async fn cargo_installs_the_programs_from_a_repository() {
-    let _lock = cluster_lock().await;
+    let _lock = machine_lock().await;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);

@@ -94,6 +94,7 @@ async fn transfers(bench: &mut Bench, transfer: &Transfer) -> Outcome<()> {
     capture_all(&cluster, "backlog", changes).await?;
     let identity = cluster.certificates().folder().join("node0");
     let server = BareServer::start_encrypted(&identity, SERVER)?;
+    cluster.certificates().use_for(&server.address);
 
     let feed = Backlog::check(address.clone(), changes).await?;
     let bytes = feed.whole.bytes;
@@ -162,7 +163,6 @@ fn channel_of_node(address: &str, identity: &Path) -> Outcome<Channel> {
 }
 
 async fn capture(bench: &mut Bench) -> Outcome<()> {
-    // Calls use the certificate of the cluster that was started last.
     let plain = Cluster::start(2).await;
     let encrypted = Cluster::start_secured(2).await;
     let rate = async |cluster: &Cluster| {

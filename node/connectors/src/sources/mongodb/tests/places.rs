@@ -77,7 +77,10 @@ async fn an_idle_stream_moves_on_and_one_that_waits_too_long_is_gone() {
 async fn a_chunk_and_the_stream_continue_through_elections() {
     let mut server = Deployment::start(NEWEST, 3, "").await;
     let orders = server.collection("orders");
-    orders.insert_many((0..300).map(|id| doc! { "_id": id })).await.unwrap();
+    // A secondary that lacked them would give an anchor before them.
+    let everywhere = mongodb::options::WriteConcern::nodes(3);
+    let documents = (0..300).map(|id| doc! { "_id": id });
+    orders.insert_many(documents).write_concern(everywhere).await.unwrap();
     let mut export = Export::start(&server.url, SHOP).await;
     let mut secondary =
         Export::start(&format!("{}&readPreference=secondary", server.url), SHOP).await;
