@@ -72,9 +72,22 @@ impl Workload {
         }
         Ok(Self { frames, changes, state: state_after(&config, 0, changes)? })
     }
-}
 
-impl Workload {
+    /// The same changes, in batches that a sink need not decompress.
+    pub(crate) fn uncompressed(&self) -> Outcome<Self> {
+        let mut frames = Vec::new();
+        for it in &self.frames {
+            frames.push(Frame::pack(
+                it.epoch(),
+                it.first(),
+                it.count(),
+                &it.payload()?,
+                Codec::None,
+            ));
+        }
+        Ok(Self { frames, changes: self.changes, state: self.state.clone() })
+    }
+
     /// `changes` changes with small documents, spread evenly over `keys` keys.
     pub(crate) fn repeating(document_bytes: usize, changes: u64, keys: u64) -> Outcome<Self> {
         small(document_bytes, changes, keys)

@@ -19,6 +19,7 @@ use crate::workload::Workload;
 
 const SINK: Goal =
     goal("P13.sink", "kafka sink, at least once, 1 KB documents, to a bare producer");
+const PLAIN: Goal = goal("P13.plain", "the same from batches that are not compressed");
 const ONCE: Goal = goal("P13.once", "kafka sink, exactly once to at least once");
 const CHANGES: u64 = 300_000;
 const DOCUMENT_BYTES: usize = 1024;
@@ -33,7 +34,6 @@ const fn goal(id: &'static str, what: &'static str) -> Goal {
 
 struct Rounds {
     broker: Kafka,
-    workload: Workload,
     /// How many topics were created.
     topics: Cell<u32>,
 }
@@ -43,16 +43,20 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
     let options = KafkaOptions { optimized: true, settings, ..KafkaOptions::default() };
     let (broker, workload) =
         (Kafka::start(options).await, Workload::make(DOCUMENT_BYTES, CHANGES).await?);
-    let rounds = Rounds { broker, workload, topics: Cell::new(0) };
-    rounds.sink("sample", "at-least-once").await?;
+    let (rounds, plain) = (Rounds { broker, topics: Cell::new(0) }, workload.uncompressed()?);
+    rounds.sink(&workload, "sample", "at-least-once").await?;
     let records = rounds.broker.read("sample");
-    let ours = async |delivery| rounds.rate(async |topic| rounds.sink(topic, delivery).await).await;
+    let from = async |workload, delivery| {
+        rounds.rate(async |topic| rounds.sink(workload, topic, delivery).await).await
+    };
+    let ours = async |delivery| from(&workload, delivery).await;
     let bare = async || rounds.rate(async |topic| rounds.bare(topic, &records).await).await;
     for _ in 0..WARM_UP {
         ours("exactly-once").await?;
     }
     let at_least_once = async || ours("at-least-once").await;
     bench.pair(&SINK, at_least_once, bare).await?;
+    bench.pair(&PLAIN, async || from(&plain, "at-least-once").await, bare).await?;
     bench.pair(&ONCE, async || ours("exactly-once").await, at_least_once).await
 }
 
@@ -68,7 +72,7 @@ impl Rounds {
         Ok(float(CHANGES) / seconds)
     }
 
-    async fn sink(&self, topic: &str, delivery: &str) -> Outcome<f64> {
+    async fn sink(&self, workload: &Workload, topic: &str, delivery: &str) -> Outcome<f64> {
         let brokers = self.broker.address();
         let table = format!("brokers = '{brokers}'\ntopic = '{topic}'\ndelivery = '{delivery}'");
         let [export, shard, sink] = ["bench", "0", "kafka"].map(str::to_owned);
@@ -76,7 +80,7 @@ impl Rounds {
             SinkSpec { name: sink.clone(), kind: sink.clone(), table: toml::from_str(&table)? };
         let shard = SinkShard { export, uid: String::new(), shard, sink, epoch: Epoch(1) };
         let sink = sinks::open(&sinks::parse(&spec)?, &shard).await?.sink;
-        Ok(timed(self.workload.deliver(sink)).await?.0)
+        Ok(timed(workload.deliver(sink)).await?.0)
     }
 
     async fn bare(&self, topic: &str, records: &[Consumed]) -> Outcome<f64> {

@@ -110,7 +110,8 @@ impl Default for KafkaConfig {
             ca_file: None,
             certificate_file: None,
             key_file: None,
-            batch_bytes: 8 << 20,
+            // With half of this, the round trips of transactions cost a tenth of the rate.
+            batch_bytes: 16 << 20,
             batch_changes: 100_000,
             delay_ms: 100,
             connect_timeout_ms: 10_000,
