@@ -109,11 +109,7 @@ impl Watcher {
         };
         let (is_reduced, mut events) = (pipeline == Pipeline::Plain && pipeline != self.best, 0);
         let mut first = cursor.next().await?.filter(|reply| !reply.documents.is_empty());
-        loop {
-            let reply = if first.is_some() { first.take() } else { cursor.next().await? };
-            let Some(reply) = reply else {
-                return if self.position.token == token { Err(ended().into()) } else { Ok(()) };
-            };
+        while let Some(reply) = if first.is_some() { first.take() } else { cursor.next().await? } {
             events += reply.documents.len();
             let has_passed = reply.documents.is_empty() || events >= EVENTS_PER_REPLY as usize;
             self.take(reply, &mut attempt).await?;
@@ -121,6 +117,7 @@ impl Watcher {
                 return Ok(());
             }
         }
+        if self.position.token == token { Err(ended().into()) } else { Ok(()) }
     }
 
     async fn take(&mut self, reply: Reply, attempt: &mut Attempt) -> Result<(), Failure> {
