@@ -141,12 +141,13 @@ async fn checked(url: &str, settings: &str) -> String {
     checks.map(|it| format!("{}{} -> {}\n", failed(&it), it.detail, it.remedy)).collect()
 }
 
-/// Has the next requests for events that reach this server fail.
+/// Has the next requests for events that reach this server fail; with 0 `times`, none any more.
 async fn refuse(address: &str, times: i32, code: i32) {
     let url = format!("mongodb://{address}/?directConnection=true");
     let data = doc! { "failCommands": ["getMore"], "errorCode": code, "appName": "tidegate" };
-    let command =
-        doc! { "configureFailPoint": "failCommand", "mode": { "times": times }, "data": data };
+    // The server would take 0 for 1.
+    let mode = if times == 0 { bson!("off") } else { bson!({ "times": times }) };
+    let command = doc! { "configureFailPoint": "failCommand", "mode": mode, "data": data };
     let client = Box::pin(mongodb::Client::with_uri_str(url)).await.unwrap();
     client.database("admin").run_command(command).await.unwrap();
 }

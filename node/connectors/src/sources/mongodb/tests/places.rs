@@ -86,11 +86,13 @@ async fn a_chunk_and_the_stream_continue_through_elections() {
         Export::start(&format!("{}&readPreference=secondary", server.url), SHOP).await;
     assert_eq!(secondary.rows("").await.len(), 300);
     // Only the primary's oplog counts as too short.
-    for member in &server.servers[1..] {
+    let hello = server.run("admin", doc! { "hello": 1 }).await;
+    let primary = hello.get_str("primary").unwrap();
+    for member in server.servers.iter().filter(|it| it.address != primary) {
         refuse(&member.address, 9, 286).await;
     }
     assert_eq!(secondary.changes().await.unwrap().len(), 0);
-    for member in &server.servers[1..] {
+    for member in &server.servers {
         refuse(&member.address, 0, 286).await;
     }
     let mut chunk = export.source.chunk(&export.shard, 0, &[]).await.unwrap();
