@@ -67,6 +67,17 @@ impl<'a> Event<'a> {
     pub(super) fn renamed_to(&self, selection: &Selection) -> Option<Cow<'a, str>> {
         name(self.renamed_to?, selection)
     }
+
+    /// Whether the document has to be read: for an update without a post-image, and for a delete that
+    /// may be half of a change of the shard key. The other half, an insert on another shard, may have come
+    /// any time before: each shard gives its part of a transaction a cluster time of its own.
+    pub(super) fn needs_lookup(&self, is_sharded: bool) -> bool {
+        match self.operation {
+            "update" => self.document.is_none(),
+            "delete" => is_sharded && self.transaction.is_some(),
+            _ => false,
+        }
+    }
 }
 
 fn name<'a>(namespace: Document<'a>, selection: &Selection) -> Option<Cow<'a, str>> {

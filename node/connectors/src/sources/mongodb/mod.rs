@@ -24,7 +24,6 @@ mod config;
 mod errors;
 mod event;
 mod lookup;
-mod moves;
 mod oplog;
 mod output;
 mod pipeline;

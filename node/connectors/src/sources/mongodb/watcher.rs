@@ -10,7 +10,6 @@ use super::client::Client;
 use super::errors::{Failure, HISTORY_LOST, TOKEN_REFUSED, TOO_LARGE};
 use super::event::Event;
 use super::lookup::{self, Clustered, Pending};
-use super::moves::Moves;
 use super::pipeline::{EVENTS_PER_REPLY, Pipeline};
 use super::position::{Position, time_of};
 use super::reply::{Reply, raw, timestamp};
@@ -50,8 +49,7 @@ struct Attempt {
     repeats: bool,
     /// Of an event whose last is still to come.
     fragments: Vec<Bytes>,
-    /// In a sharded cluster.
-    moves: Option<Moves>,
+    is_sharded: bool,
     clustered: Clustered,
 }
 
@@ -104,7 +102,7 @@ impl Watcher {
             refused,
             repeats: refused.is_some(),
             fragments: Vec::new(),
-            moves: self.is_sharded.then(|| Moves::new(self.position.reached)),
+            is_sharded: self.is_sharded,
             clustered: Clustered::default(),
         };
         let (is_reduced, mut events) = (pipeline == Pipeline::Plain && pipeline != self.best, 0);
@@ -159,7 +157,7 @@ impl Attempt {
     ) -> Result<Option<Pending>, Malformed> {
         // The server waits for the next request meanwhile, so no more is read than needed.
         let is_insert = Document::new(&document)?.get("operationType") == Bson::String(b"insert");
-        if is_insert && !self.repeats && self.pipeline != Pipeline::Split && self.moves.is_none() {
+        if is_insert && !self.repeats && self.pipeline != Pipeline::Split {
             return Ok(Some(Pending { event: document, needs_lookup: false, found: None }));
         }
         let event = Event::parse(&document)?;
@@ -175,8 +173,7 @@ impl Attempt {
             return self.complete(document_of(fields).into(), position);
         }
         self.repeats = self.repeats && !position.is_before(event.token)?;
-        let may_exist = self.moves.as_mut().map_or(Ok(false), |moves| moves.may_end_one(&event))?;
-        let needs_lookup = may_exist || event.operation == "update" && event.document.is_none();
+        let needs_lookup = event.needs_lookup(self.is_sharded);
         Ok((!self.repeats).then_some(Pending { event: document, needs_lookup, found: None }))
     }
 }
