@@ -9,7 +9,7 @@ use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcomma
 
 use crate::commands::{
     access, apply, audit, cert, cluster, context, docs, doctor, export, feed, gap, node, position,
-    shard, snapshot, status, token,
+    schema, shard, sink, snapshot, status, token,
 };
 use crate::connect::Endpoints;
 use crate::contexts::{self, Context, Contexts};
@@ -231,6 +231,12 @@ pub(crate) enum Command {
     /// Snapshots: reading all rows of a source
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Schemas: the fields and types that were seen in each collection
+    #[command(subcommand)]
+    Schema(schema::SchemaCommand),
+    /// Sinks: where an export's changes are delivered
+    #[command(subcommand)]
+    Sink(sink::SinkCommand),
     /// Feeds: an export's changes as a stream
     #[command(subcommand)]
     Feed(feed::FeedCommand),

@@ -1,16 +1,18 @@
-//! Client of the `Admin` service.
+//! Client of the services `Admin` and `Catalog`.
 
 use tidegate_proto::v1::admin_client::AdminClient;
+use tidegate_proto::v1::catalog_client::CatalogClient;
 use tidegate_proto::v1::{
     ApplyRequest, CallerKind, CancelSnapshotRequest, Check, CordonNodeRequest, CreateTokenRequest,
     DeleteExportRequest, DoctorRequest, Export, ExportState, FinishUpgradeRequest, Gap,
     GrantAccessRequest, InviteNodeRequest, InviteNodeResponse, ListAccessRequest,
     ListAccessResponse, ListAuditRequest, ListAuditResponse, ListExportsRequest, ListGapsRequest,
-    ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse, MoveShardRequest,
-    PauseSnapshotRequest, PlanRebalanceRequest, PlanRequest, PlanResponse, PlannedMove,
-    PromoteNodeRequest, Rate, RemoveNodeRequest, RepairGapRequest, RequireAccessRequest,
-    RevokeAccessRequest, SetExportRateRequest, SetExportStateRequest, SetPositionRequest,
-    ShardStep, SplitShardRequest, StartSnapshotRequest, StatusRequest, StatusResponse,
+    ListNodesRequest, ListNodesResponse, ListSchemasRequest, ListShardsRequest, ListShardsResponse,
+    ListTablesRequest, MoveShardRequest, PauseSnapshotRequest, PlanRebalanceRequest, PlanRequest,
+    PlanResponse, PlannedMove, PromoteNodeRequest, Rate, RemoveNodeRequest, RepairGapRequest,
+    RequireAccessRequest, RevokeAccessRequest, SchemaReport, SetExportRateRequest,
+    SetExportStateRequest, SetPositionRequest, ShardStep, SplitShardRequest, StartSnapshotRequest,
+    StatusRequest, StatusResponse, Table,
 };
 use tonic::Streaming;
 
@@ -241,6 +243,28 @@ impl Cluster {
         self.endpoints.ask_patiently(call).await
     }
 
+    /// The schemas of an export, or of all if `export` is empty. Only that of one `collection` comes
+    /// with its fields.
+    pub(crate) async fn schemas(
+        &mut self,
+        export: &str,
+        collection: Option<&str>,
+    ) -> Result<Vec<SchemaReport>> {
+        let request = || ListSchemasRequest {
+            export: export.to_owned(),
+            collection: collection.map(str::to_owned),
+        };
+        let answer = self.endpoints.ask(|it| async { catalog(it).list_schemas(request()).await });
+        Ok(answer.await?.schemas)
+    }
+
+    /// The Delta tables of an export's sinks.
+    pub(crate) async fn tables(&mut self, export: &str) -> Result<Vec<Table>> {
+        let request = || ListTablesRequest { export: export.to_owned() };
+        let answer = self.endpoints.ask(|it| async { catalog(it).list_tables(request()).await });
+        Ok(answer.await?.tables)
+    }
+
     /// Has the node that answers check itself, and an export, or all if `export` is empty.
     pub(crate) async fn doctor(&mut self, export: &str) -> Result<Vec<Check>> {
         let request = || DoctorRequest { export: export.to_owned() };
@@ -251,4 +275,8 @@ impl Cluster {
 
 fn admin(channel: Channel) -> AdminClient<Channel> {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn catalog(channel: Channel) -> CatalogClient<Channel> {
+    CatalogClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }

@@ -11,6 +11,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::memory::Memory;
 use tidegate_proto::v1::admin_server::AdminServer;
+use tidegate_proto::v1::catalog_server::CatalogServer;
 use tidegate_proto::v1::exchange_server::Exchange as _;
 use tidegate_proto::v1::feed_server::{Feed as _, FeedServer};
 use tidegate_proto::v1::raft_server::RaftServer;
@@ -21,6 +22,7 @@ use tonic::service::Routes;
 
 use crate::access::{self, Access};
 use crate::api::admin::{self, AdminService};
+use crate::api::catalog::CatalogService;
 use crate::api::feed::FeedService;
 use crate::clock::{self, Hybrid};
 use crate::cluster::placement;
@@ -189,6 +191,7 @@ async fn services(
     Routes::from(routes)
         .add_service(raft)
         .add_service(AdminServer::new(admin))
+        .add_service(CatalogServer::new(CatalogService(control.clone())))
         .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }
 
@@ -202,6 +205,7 @@ fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {
     tasks.spawn("placement", placement::run(control.clone()));
     tasks.spawn("discovery", supervisor::run_discovery(context.clone()));
     tasks.spawn("reach", roles::run_reach(context.clone()));
+    tasks.spawn("schema counts", roles::schemas::run_counts(context.clone()));
     tasks.spawn("set aside", delivery::run_set_aside(context.clone()));
     let (spool, cluster) = (Arc::clone(&context.spool), control.clone());
     let mut retentions = Retentions::new();

@@ -86,6 +86,8 @@ pub struct BatchBuilder {
     arena: Vec<u8>,
     entries: Vec<Entry>,
     collections: Vec<String>,
+    /// See `ChangeBatch::schemas`.
+    schemas: Vec<u32>,
     dictionaries: Vec<Range<usize>>,
     /// The index of each dictionary, by its hash.
     known: HashMap<u128, u32>,
@@ -199,6 +201,11 @@ impl BatchBuilder {
         self.entries.iter().map(|entry| self.view(entry))
     }
 
+    /// Names a version of each collection's schema; 0 for none. Call it after the last document.
+    pub fn name_schemas(&mut self, version_of: impl Fn(&str) -> u32) {
+        self.schemas = self.collections.iter().map(|name| version_of(name)).collect();
+    }
+
     /// Removes every change for which `keep` returns `false`; returns how many.
     pub fn retain(&mut self, mut keep: impl FnMut(Pending<'_>) -> bool) -> usize {
         let entries = std::mem::take(&mut self.entries);
@@ -212,6 +219,7 @@ impl BatchBuilder {
         self.arena.clear();
         self.entries.clear();
         self.collections.clear();
+        self.schemas.clear();
         self.dictionaries.clear();
         self.known.clear();
         self.recent = 0;
@@ -230,6 +238,7 @@ impl BatchBuilder {
             captured_ms: stamp.captured_ms,
             clock: stamp.clock,
             rewound: stamp.rewound,
+            schemas: self.schemas.clone(),
         };
         let mut payload = Vec::with_capacity(head.encoded_len() + self.bytes());
         // Protobuf allows any order of fields, so the lists can follow.

@@ -18,6 +18,14 @@ impl ChangeBatch {
         name.map(String::as_str).ok_or_else(|| missing("collection"))
     }
 
+    /// A version of its collection's schema that covers the document after `change`, if there is
+    /// both.
+    #[must_use]
+    pub fn schema_version(&self, change: &Change) -> Option<u32> {
+        let version = self.schemas.get(change.collection as usize).copied();
+        version.filter(|version| *version != 0 && !change.document.is_empty())
+    }
+
     /// The dictionary with this number, which documents of the batch refer to.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ mod json;
 mod parse;
 mod part;
 mod reader;
+mod shape;
 pub mod tags;
 mod time;
 
@@ -35,6 +36,7 @@ pub use json::{write_json, write_string};
 pub use parse::parse_json;
 pub use part::Part;
 pub use reader::{Member, Members, Node, Reader};
+pub use shape::{SHAPE_DEPTH, decimal_size, shape, whole_digits};
 pub use time::write as write_time;
 
 /// The largest encoded document: dictionary and value together.

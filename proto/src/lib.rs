@@ -14,6 +14,7 @@ pub mod hex; // bytes as text
 mod ids; // ids, epochs, sequences
 mod key; // keys whose bytes sort like the keys
 mod progress; // adding up progress
+pub mod schema; // adding to a schema
 mod shard; // methods of `Shard`
 mod token; // positions in a feed
 mod wire; // encoding of gRPC messages

@@ -53,6 +53,9 @@ pub(crate) enum Row {
     /// One per entry of the audit trail, deleted some time after it was archived.
     /// Key: tag, number u64. Value: `AuditEntry`.
     Audit(u64),
+    /// One per collection, deleted with its export. Key: tag, export u64, number u64.
+    /// Value: `Schema`.
+    Schema(u64, u64),
 }
 
 const FORMAT: u8 = 0x00;
@@ -69,6 +72,7 @@ const SHARD: u8 = 0x23;
 const GAP: u8 = 0x24;
 const GRANT: u8 = 0x25;
 const AUDIT: u8 = 0x26;
+const SCHEMA: u8 = 0x27;
 
 /// The end of the log entries, exclusive.
 pub(crate) const LOG_END: [u8; 1] = [LOG + 1];
@@ -97,6 +101,9 @@ impl Key {
             }
             Self::Row(Row::Grant(id)) => join(GRANT, &[&id.to_be_bytes()]),
             Self::Row(Row::Audit(number)) => join(AUDIT, &[&number.to_be_bytes()]),
+            Self::Row(Row::Schema(export, number)) => {
+                join(SCHEMA, &[&export.to_be_bytes(), &number.to_be_bytes()])
+            }
         }
     }
 
@@ -120,6 +127,10 @@ impl Key {
             GAP => {
                 let (head, tail) = rest.split_at_checked(SHARD_BYTES)?;
                 return Some(Self::Row(Row::Gap(shard(head)?, number(tail)?)));
+            }
+            SCHEMA => {
+                let (export, tail) = rest.split_at_checked(8)?;
+                return Some(Self::Row(Row::Schema(number(export)?, number(tail)?)));
             }
             _ => return None,
         };
@@ -145,6 +156,7 @@ impl fmt::Display for Key {
             Self::Row(Row::Gap(shard, number)) => write!(f, "gap {number} of shard {shard}"),
             Self::Row(Row::Grant(id)) => write!(f, "grant {id}"),
             Self::Row(Row::Audit(number)) => write!(f, "entry {number} of the audit trail"),
+            Self::Row(Row::Schema(id, number)) => write!(f, "schema {number} of export {id}"),
         }
     }
 }
@@ -180,7 +192,7 @@ mod tests {
     use super::*;
 
     fn any_key() -> impl Strategy<Value = Key> {
-        (0..14_u8, any::<u64>(), any::<u32>(), any::<u64>()).prop_map(
+        (0..15_u8, any::<u64>(), any::<u32>(), any::<u64>()).prop_map(
             |(kind, id, index, number)| {
                 let shard = ShardId { export_id: id, index };
                 match kind {
@@ -197,6 +209,7 @@ mod tests {
                     10 => Key::Row(Row::Shard(shard)),
                     11 => Key::Row(Row::Gap(shard, number)),
                     12 => Key::Row(Row::Grant(id)),
+                    13 => Key::Row(Row::Schema(id, number)),
                     _ => Key::Row(Row::Audit(id)),
                 }
             },

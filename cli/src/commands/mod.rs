@@ -15,7 +15,9 @@ mod invite;
 pub(crate) mod node;
 pub(crate) mod position;
 pub(crate) mod rebalance;
+pub(crate) mod schema;
 pub(crate) mod shard;
+pub(crate) mod sink;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 mod steps;
@@ -50,6 +52,8 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         Command::Context(command) => context::run(command, &common),
         Command::Cluster(command) => cluster::run(command, cluster()?, &common).await,
         Command::Snapshot(command) => snapshot::run(command, cluster()?, &common).await,
+        Command::Schema(command) => schema::run(command, cluster()?, common.output).await,
+        Command::Sink(command) => sink::run(command, cluster()?, common.output).await,
         Command::Feed(command) => feed::run(command, &common).await,
         Command::Gap(command) => gap::run(command, cluster()?, common.output).await,
         Command::Position(command) => position::run(command, cluster()?, &common).await,

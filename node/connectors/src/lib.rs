@@ -18,6 +18,7 @@ pub mod memory; // the memory budget
 #[path = "../../../tests/src/ports.rs"]
 #[allow(dead_code, unreachable_pub, reason = "a file of the tests' crate too")]
 mod ports;
+pub mod schema; // what collections look like
 pub mod sinks; // where changes go
 pub mod sources; // where changes come from
 #[cfg(test)]

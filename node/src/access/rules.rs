@@ -60,6 +60,11 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
             ("ListAudit", Rule::Role(Admin)),
         ],
     ),
+    // Names of fields may be data, as in documents that are used as maps.
+    (
+        "tidegate.v1.Catalog",
+        &[("ListSchemas", Rule::Role(Operator)), ("ListTables", Rule::Role(Viewer))],
+    ),
     ("tidegate.v1.Feed", &[("Subscribe", Rule::Feed)]),
     ("tidegate.v1.Exchange", &[("Fetch", Rule::Node)]),
     (
@@ -72,6 +77,7 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
             ("Join", Rule::NewNode),
             ("Propose", Rule::Node),
             ("Heartbeat", Rule::Node),
+            ("FindMarker", Rule::Node),
             ("Ping", Rule::Consensus),
         ],
     ),

@@ -1,4 +1,5 @@
 //! The services that people and programs call.
 
 pub mod admin; // status and control, for operators
+pub(crate) mod catalog; // schemas and tables
 pub mod feed; // an export's changes, for subscribers

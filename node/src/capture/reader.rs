@@ -1,5 +1,6 @@
 //! Captures one shard: merges its stream and its snapshot into the spool.
 
+mod anchor;
 mod ended;
 
 use std::sync::Arc;
@@ -9,15 +10,15 @@ use bytes::Bytes;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::OwnedTask;
 use tidegate_connectors::memory::Account;
-use tidegate_connectors::sources::{Anchor, ChangeStream, Loss, Read, Rows};
-use tidegate_proto::v1::{
-    Anchor as AnchorCommand, GapKind, Progress, Shard, ShardId, ShardSpec, SnapshotState, command,
-};
+use tidegate_connectors::schema::Schemas;
+use tidegate_connectors::sources::{ChangeStream, Loss, Read, Rows};
+use tidegate_proto::v1::{GapKind, ShardId, ShardSpec};
 use tidegate_proto::{BatchBuilder, Epoch, Sequence};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::anchor::anchor;
 use crate::capture::documents::Documents;
 use crate::capture::gaps::losses::Losses;
 use crate::capture::gaps::mark::mark;
@@ -29,15 +30,13 @@ use crate::capture::snapshot::chunks::{ChunkLimits, Chunks};
 use crate::capture::snapshot::give_way::GiveWay;
 use crate::capture::snapshot::rounds;
 use crate::clock;
-use crate::cluster::done_or_there;
-use crate::config::SnapshotMode;
 use crate::copies::in_sync;
 use crate::log::checkpoint::Reporter;
 use crate::log::spool::room::room;
 use crate::log::spool::{MarkWatch, ShardLog};
 use crate::roles::Context;
 use crate::roles::exports::Job;
-use crate::roles::role::{Assignment, SnapshotGoal, under};
+use crate::roles::role::{Assignment, SnapshotGoal};
 
 /// How long to wait for a change when idle. Doubles after each wait in vain, up to the maximum.
 const IDLE: Duration = Duration::from_millis(100);
@@ -110,6 +109,7 @@ pub(crate) async fn run(
         reporter,
         epoch,
         merge,
+        schemas: Arc::clone(&job.schemas),
         pace,
         give_way: GiveWay::new(traits.keeps),
         paused: assignment.snapshot == SnapshotGoal::Paused,
@@ -120,48 +120,6 @@ pub(crate) async fn run(
         Err(error) if reader.gone => reader.skip_loss(&job, &spec, &error).await,
         outcome => outcome,
     }
-}
-
-/// The shard with its anchor. Commits one if there is none yet.
-async fn anchor(context: &Context, job: &Job, id: ShardId, epoch: Epoch) -> Result<Shard> {
-    let shard = context.control.read(|state| under(state, id, epoch))?;
-    if shard.anchor.is_some() {
-        return Ok(shard);
-    }
-    let spec = shard.spec.clone().unwrap_or_default();
-    let anchor = match parent_end(context, id, &spec) {
-        Some(position) => Anchor { position, ..Anchor::default() },
-        None => job.source.anchor(&spec).await?,
-    };
-    let wanted = !spec.continues && job.spec.snapshot.mode == SnapshotMode::Initial;
-    let snapshot = if wanted { SnapshotState::Running } else { SnapshotState::Skipped };
-    let progress =
-        Progress { stream: anchor.position, snapshot: snapshot.into(), ..Progress::default() };
-    let command = AnchorCommand {
-        shard: Some(id),
-        epoch: epoch.0,
-        progress: Some(progress),
-        chunks: if wanted { anchor.chunks } else { 0 },
-        rows_estimated: anchor.rows_estimated,
-    };
-    let outcome = context.control.propose(command::Kind::Anchor(command)).await?;
-    done_or_there(outcome)?;
-    let known = context.control.until(|state| {
-        let shard = under(state, id, epoch);
-        let waits = shard.as_ref().is_ok_and(|it| it.anchor.is_none());
-        (!waits).then_some(shard)
-    });
-    known.await?
-}
-
-/// Where the parent of a shard that was split off ended.
-fn parent_end(context: &Context, id: ShardId, spec: &ShardSpec) -> Option<Bytes> {
-    let parent = spec.parents.first().filter(|_| spec.continues)?;
-    context.control.read(|state| {
-        let named = |it: &&Shard| it.spec.as_ref().is_some_and(|spec| spec.name == *parent);
-        let parent = state.shards_of(id.export_id).find(named)?;
-        Some(parent.captured.as_ref()?.progress.as_ref()?.stream.clone())
-    })
 }
 
 /// Reports batches as captured once they are safe.
@@ -183,6 +141,7 @@ struct Reader {
     reporter: Reporter,
     epoch: Epoch,
     merge: Merge,
+    schemas: Arc<Schemas>,
     /// Limits the stream's changes.
     pace: Pace,
     /// Decides when the snapshot waits for the stream.
@@ -365,6 +324,7 @@ impl Reader {
         // It may be a slice of a larger message, which would stay in memory with it.
         read.position = Bytes::copy_from_slice(&read.position);
         let _held = self.memory.hold(out.bytes() as u64);
+        self.schemas.learn(out).await?;
         let mut gaps = Vec::new();
         for loss in &read.losses {
             gaps.push(self.losses.record(loss, stream.collection_of(loss)).await?);
@@ -378,7 +338,11 @@ impl Reader {
         while self.merge.pages_waiting() < PAGES_MAX {
             let next = chunks.next();
             match tokio::time::timeout(Duration::ZERO, next).await {
-                Ok(Some(page)) => self.merge.add_page(page?),
+                Ok(Some(page)) => {
+                    let mut page = page?;
+                    self.schemas.learn(&mut page.rows).await?;
+                    self.merge.add_page(page);
+                }
                 Ok(None) => return Ok(true),
                 Err(_) => break,
             }

@@ -10,6 +10,7 @@ pub(crate) mod contacts;
 pub(crate) mod control;
 pub(crate) mod elections;
 mod encryption;
+pub(crate) mod folder;
 mod identity;
 mod join;
 mod leader;

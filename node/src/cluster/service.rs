@@ -11,8 +11,8 @@ use tidegate_connectors::error::{Error, ErrorKind};
 use tidegate_proto::NodeId;
 use tidegate_proto::v1::raft_server::Raft;
 use tidegate_proto::v1::{
-    HeartbeatRequest, HeartbeatResponse, JoinRequest, JoinResponse, PingRequest, PingResponse,
-    ProposeRequest, ProposeResponse, RaftMessage,
+    FindMarkerRequest, FindMarkerResponse, HeartbeatRequest, HeartbeatResponse, JoinRequest,
+    JoinResponse, PingRequest, PingResponse, ProposeRequest, ProposeResponse, RaftMessage,
 };
 use tidegate_raft_store::TypeConfig;
 use tidegate_transport::Certificate;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::cluster::control::Control;
+use crate::cluster::folder;
 
 /// How long to wait before the leader sends the cluster's state again.
 const RESEND_WAIT: Duration = Duration::from_millis(500);
@@ -166,6 +167,14 @@ impl Raft for RaftService {
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingResponse>, Status> {
         self.check_cluster(&request.into_inner().cluster_id)?;
         Ok(Response::new(PingResponse { node: self.0.node().0, run: self.0.run() }))
+    }
+
+    async fn find_marker(
+        &self,
+        request: Request<FindMarkerRequest>,
+    ) -> Result<Response<FindMarkerResponse>, Status> {
+        self.check_cluster(&request.get_ref().cluster_id)?;
+        Ok(Response::new(FindMarkerResponse { found: folder::finds(request.get_ref()).await }))
     }
 
     async fn heartbeat(

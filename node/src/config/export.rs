@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::explain;
+use tidegate_connectors::schema::Contract;
 use tidegate_connectors::sinks::SinkSpec;
 
 /// Sinks of an export.
@@ -45,6 +46,8 @@ pub struct ExportSpec {
     /// The `[regions]` table.
     #[serde(default)]
     pub regions: RegionsConfig,
+    #[serde(default)]
+    schema: Contract,
 }
 
 /// How the rows that are already in the source are read.
@@ -187,6 +190,7 @@ impl ExportSpec {
         if spec.retention.behind_bytes < BEHIND_BYTES_MIN {
             return Err(refuse("[retention] behind-bytes must be 1048576 or more"));
         }
+        spec.schema.validate()?;
         spec.source_kind()?;
         let sinks = spec.sinks()?;
         if sinks.len() > SINKS_MAX {
@@ -207,6 +211,12 @@ impl ExportSpec {
             )));
         }
         Ok(spec)
+    }
+
+    /// The `[schema]` table.
+    #[must_use]
+    pub fn contract(&self) -> &Contract {
+        &self.schema
     }
 
     /// The source's `kind`.

@@ -2,7 +2,7 @@
 
 /// Table, setting, and the first level that knows it: a node below that level would refuse
 /// the whole file. See `tidegate_raft_store::LEVEL`.
-const SINCE: [(&str, &str, u32); 11] = [
+const SINCE: [(&str, &str, u32); 12] = [
     ("sink", "documents", 4),
     ("source", "streams-endpoint", 4),
     ("retention", "behind-bytes", 4),
@@ -14,15 +14,19 @@ const SINCE: [(&str, &str, u32); 11] = [
     ("sink", "server-name", 5),
     ("sink", "extended-json", 5),
     ("sink", "details", 5),
+    ("sink", "registry", 6),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
-const SINCE_OF_KIND: [(&str, &str, &str, u32); 5] = [
+const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [
     ("source", "mongodb", "kind", 5),
     ("source", "embedded", "ca-file", 5),
     ("source", "dynamodb", "ca-file", 5),
     ("sink", "lake", "ca-file", 5),
     ("sink", "kafka", "kind", 5),
+    ("sink", "delta", "kind", 6),
 ];
+/// The first level that knows the table `[schema]`.
+const SCHEMA: u32 = 6;
 
 /// The lowest level whose nodes can read this export file; 0 if all can.
 #[must_use]
@@ -41,6 +45,7 @@ pub fn level(text: &str) -> u32 {
     let all = all.map(|(_, _, level)| *level);
     let some = SINCE_OF_KIND.iter();
     let some = some.filter(|(table, kind, setting, _)| uses(table, Some(kind), setting));
+    let all = all.chain(file.contains_key("schema").then_some(SCHEMA));
     all.chain(some.map(|(_, _, _, level)| *level)).max().unwrap_or(0)
 }
 
@@ -57,6 +62,7 @@ mod tests {
         assert_eq!(level(&format!("{plain}[retention]\nhours = 5\n")), 0);
         assert_eq!(level(&plain.replace("lake", "kafka")), 5);
         assert_eq!(level(&format!("{plain}details = true\n")), 5);
+        assert_eq!(level(&format!("{plain}[schema]\n")), 6);
     }
 
     #[test]

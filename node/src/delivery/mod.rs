@@ -5,6 +5,7 @@ pub(crate) mod rejoin; // a sink that has less than was recorded, or lacks chang
 pub(crate) mod retry; // when and where a failed batch is tried again
 mod set_aside; // a sink that holds back too much
 pub(crate) mod sink_watch; // a sink that does not answer, or refuses this owner
+mod surroundings; // what a sink learns about the other shards
 pub(crate) mod writer; // the loop that every delivered change passes through
 
 pub use self::set_aside::run as run_set_aside;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_connectors::delivery::Added;
@@ -9,7 +10,7 @@ use tidegate_connectors::delivery::stage::Stages;
 use tidegate_connectors::delivery::{self, Delivered, Delivery};
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::memory::Account;
-use tidegate_connectors::sinks::{self, Committed, Opened, SinkShard};
+use tidegate_connectors::sinks::{self, Committed, Opened, SinkConfig, SinkShard};
 use tidegate_proto::v1::{Checkpoint, Gap, GapKind, Progress, Shard, ShardId};
 use tidegate_proto::{Epoch, Frame, Sequence};
 use tidegate_raft_store::absorb;
@@ -17,8 +18,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock;
+use crate::cluster::folder::strangers;
 use crate::delivery::rejoin::Rejoin;
 use crate::delivery::sink_watch::{SLOW, SinkWatch};
+use crate::delivery::surroundings::surroundings;
 use crate::log::checkpoint::Reporter;
 use crate::log::exchange::Fetch;
 use crate::roles::Context;
@@ -44,7 +47,7 @@ pub(crate) async fn run(
     let epoch = assignment.epoch;
     let target = target(&context, id, &name, &job, epoch)?;
     let watch = SinkWatch { context: context.clone(), id, epoch, sink: name.clone() };
-    let Opened { sink, committed } = watch.wait_for(sinks::open(&config, &target)).await?;
+    let Opened { sink, committed } = open(&config, &target, &watch).await?;
     // What the previous writer reported applies to the target that it wrote to.
     if let Err(error) = context.checkpointer.flush().await {
         tracing::debug!(error = %error, "earlier deliveries are not reported yet");
@@ -88,7 +91,7 @@ pub(crate) async fn run(
     let memory = context.spool.memory().sinks.account();
     let delivery = Delivery::new(sink, Stages::default(), begin, memory.clone());
     let mut writer = Writer {
-        delivery,
+        delivery: delivery.with_schemas(Arc::clone(&job.schemas)),
         frames: VecDeque::new(),
         memory,
         watch,
@@ -98,6 +101,20 @@ pub(crate) async fn run(
         probed: false,
     };
     writer.deliver(fetch, &mut stop).await
+}
+
+/// A sink that has nothing in a folder may only be on a node that has another folder there, such as
+/// one that joined later. It would begin a second copy of the data.
+async fn open(config: &SinkConfig, target: &SinkShard, watch: &SinkWatch) -> Result<Opened> {
+    let (settings, control) = (config.settings(), &watch.context.control);
+    let around = surroundings(control, watch.id, &watch.sink);
+    let opened = watch.wait_for(settings.open_in(target, around)).await?;
+    if let Some(folder) = settings.shared_folder().filter(|_| opened.committed.is_none())
+        && let Some(why) = strangers(control, &folder).await?.complaint(&folder)
+    {
+        return Err(Error::new(ErrorKind::Config, why));
+    }
+    Ok(opened)
 }
 
 /// What the sink must know about its writer.
@@ -277,7 +294,7 @@ impl Writer {
                 () = memory.wait_for(needs), if has_next && !fits => {}
                 () = ready(()), if fits => {
                     if let Some(frame) = self.frames.pop_front() {
-                        self.delivery.take(&frame).await?;
+                        self.take(&frame).await?;
                         fetch.acknowledge(frame.last());
                     }
                     tokio::task::yield_now().await;
@@ -288,6 +305,20 @@ impl Writer {
             }
         }
         // After a planned stop, the next owner need not write anything again.
+        self.finish().await
+    }
+
+    /// If the export's contract pauses at `frame`, everything before it is still delivered.
+    async fn take(&mut self, frame: &Frame) -> Result<()> {
+        let taken = self.delivery.take(frame).await;
+        if taken.as_ref().is_err_and(|error| error.kind() == ErrorKind::Rejected) {
+            self.finish().await?;
+        }
+        taken
+    }
+
+    /// Commits everything that was taken.
+    async fn finish(&mut self) -> Result<()> {
         self.delivery.close();
         while !self.delivery.is_idle() {
             let slow = self.slow();

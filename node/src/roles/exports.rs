@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_connectors::error::{Error, ErrorKind, Result};
+use tidegate_connectors::schema::Schemas;
 use tidegate_connectors::sinks;
 use tidegate_connectors::sinks::SinkConfig;
 use tidegate_connectors::sources::{self, Rows, Source, SourceConfig};
@@ -12,6 +13,7 @@ use tidegate_proto::v1::ShardSpec;
 use crate::cluster::Control;
 use crate::config::ExportSpec;
 use crate::log::spool::{Keeps, Kept};
+use crate::roles::schemas::ClusterRegistry;
 
 /// A parsed export with its source open.
 pub struct Job {
@@ -23,6 +25,8 @@ pub struct Job {
     pub source: Arc<dyn Source>,
     /// By name, without those whose settings are invalid; see [`Job::sink`].
     pub sinks: HashMap<String, SinkConfig>,
+    /// Shared by its readers and writers on this node.
+    pub(crate) schemas: Arc<Schemas>,
     /// For how far its sinks are; `None` without a cluster.
     pub(crate) control: Option<Control>,
 }
@@ -87,8 +91,7 @@ impl Exports {
         {
             return Ok(Arc::clone(job));
         }
-        let job = read(name, &text).await?;
-        let job = Arc::new(Job { control: Some(self.control.clone()), ..job });
+        let job = Arc::new(read(name, &text, &self.control, export_id).await?);
         self.lock().insert(export_id, (version, Arc::clone(&job)));
         Ok(job)
     }
@@ -103,7 +106,7 @@ impl Exports {
     }
 }
 
-async fn read(name: String, text: &str) -> Result<Job> {
+async fn read(name: String, text: &str, control: &Control, export_id: u64) -> Result<Job> {
     let spec = ExportSpec::parse(text)?;
     let source = sources::open(&SourceConfig::parse(&spec)?).await?;
     let mut sinks = HashMap::new();
@@ -113,5 +116,7 @@ async fn read(name: String, text: &str) -> Result<Job> {
             sinks.insert(sink.name.clone(), config);
         }
     }
-    Ok(Job { name, spec, source, sinks, control: None })
+    let registry = Arc::new(ClusterRegistry { control: control.clone(), export_id });
+    let schemas = Arc::new(Schemas::new(spec.contract().clone(), registry));
+    Ok(Job { name, spec, source, sinks, schemas, control: Some(control.clone()) })
 }

@@ -6,6 +6,7 @@ pub(crate) mod exports; // parsed export files and their open sources
 pub(crate) mod locks; // one task at a time on a shard's log
 pub(crate) mod reach; // sources and sinks that a node cannot reach
 pub(crate) mod role; // what this node should run
+pub(crate) mod schemas; // schemas in the replicated state
 
 pub use self::context::Context;
 pub use self::exports::Exports;

@@ -32,6 +32,12 @@ impl<'a> Part<'a> {
         Ok(Some(part))
     }
 
+    /// A value within this one, given its encoding: [`Member::bytes`](super::Member::bytes).
+    #[must_use]
+    pub fn inner(self, bytes: &'a [u8]) -> Self {
+        Self { bytes, ..self }
+    }
+
     /// The value, with a reader for its members.
     pub fn open(self) -> Result<(Reader<'a>, Node<'a>), DocumentError> {
         Reader::open(self.names, self.bytes)

@@ -59,13 +59,14 @@ impl State {
         Ok(done())
     }
 
-    /// Deletes its shards and their gaps as well.
+    /// Deletes its shards, their gaps and its schemas as well.
     pub(super) fn delete_export(&mut self, command: &ExportDelete) -> Verdict {
         let export = self.export_named(&command.name).ok_or_else(|| no_export(&command.name))?;
         let id = export.id;
         self.exports.remove(&id);
         self.touch(Row::Export(id));
         self.delete_shards(id);
+        self.delete_schemas(id);
         Ok(done())
     }
 

@@ -16,7 +16,7 @@ use super::outcome::{Verdict, conflict, done, invalid};
 use crate::keys::Row;
 
 /// The highest level this build knows.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// The level at which the audit trail began.
 pub(super) const AUDIT: u32 = 5;
@@ -54,6 +54,7 @@ pub(super) fn needed(kind: &Kind) -> u32 {
         | Kind::NodeEncrypts(_) => 5,
         Kind::Audited(_) => wrapped(kind).map_or(0, needed).max(AUDIT),
         Kind::AuditTrim(_) => AUDIT,
+        Kind::SchemaSeen(_) => 6,
         Kind::ExportPut(put) => put.level,
         // From then on, no node goes back.
         Kind::FinishUpgrade(finish) => finish.level.max(4),

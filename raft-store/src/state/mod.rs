@@ -15,6 +15,7 @@ mod level;
 mod nodes;
 mod outcome;
 mod rows;
+mod schemas;
 mod shards;
 mod sinks;
 mod snapshots;
@@ -23,7 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_proto::v1::command::Kind;
 use tidegate_proto::v1::{
-    AuditEntry, Cluster, Command, Export, Gap, Grant, ManyOutcomes, Node, Outcome, Shard, ShardId,
+    AuditEntry, Cluster, Command, Export, Gap, Grant, ManyOutcomes, Node, Outcome, Schema, Shard,
+    ShardId,
 };
 
 pub use self::level::LEVEL;
@@ -40,6 +42,8 @@ pub struct State {
     gaps: BTreeMap<(ShardId, u64), Gap>,
     grants: BTreeMap<u64, Grant>,
     audit: BTreeMap<u64, AuditEntry>,
+    /// By export, and numbered from 0 within it.
+    schemas: BTreeMap<(u64, u64), Schema>,
     /// Rows that differ from those on disk.
     dirty: BTreeSet<Row>,
     /// More than checkpoints changed since this was last reset.
@@ -66,6 +70,7 @@ pub fn gathers(kind: &Kind) -> bool {
             | Kind::SinkFailed(_)
             | Kind::SinkRejoin(_)
             | Kind::SinkSetAside(_)
+            | Kind::SchemaSeen(_)
     )
 }
 
@@ -152,6 +157,7 @@ impl State {
             Kind::AccessRequire(_) => self.require_access(),
             Kind::NodeEncrypts(command) => self.node_encrypts(command),
             Kind::AuditTrim(command) => self.trim_audit(&command),
+            Kind::SchemaSeen(command) => self.add_to_schema(at, command),
             Kind::Many(_) | Kind::Audited(_) => Err(outcome::invalid("commands are not nested")),
         }
     }

@@ -32,8 +32,9 @@ impl State {
         let gaps = self.gaps.keys().map(|(shard, number)| Row::Gap(*shard, *number));
         let grants = self.grants.keys().map(|id| Row::Grant(*id));
         let audit = self.audit.keys().map(|number| Row::Audit(*number));
+        let schemas = self.schemas.keys().map(|(export, number)| Row::Schema(*export, *number));
         let all = cluster.chain(nodes).chain(exports).chain(shards).chain(gaps).chain(grants);
-        all.chain(audit).filter_map(|row| self.encode(row).map(|body| (row, body)))
+        all.chain(audit).chain(schemas).filter_map(|row| self.encode(row).map(|body| (row, body)))
     }
 
     /// Loads a row from disk. Byte fields are copied.
@@ -51,6 +52,7 @@ impl State {
             Row::Gap(id, number) => self.gaps.get(&(id, number)).map(Message::encode_to_vec),
             Row::Grant(id) => self.grants.get(&id).map(Message::encode_to_vec),
             Row::Audit(number) => self.audit.get(&number).map(Message::encode_to_vec),
+            Row::Schema(id, number) => self.schemas.get(&(id, number)).map(Message::encode_to_vec),
         }
     }
 
@@ -63,6 +65,9 @@ impl State {
             Row::Gap(id, number) => drop(self.gaps.insert((id, number), Message::decode(body)?)),
             Row::Grant(id) => drop(self.grants.insert(id, Message::decode(body)?)),
             Row::Audit(number) => drop(self.audit.insert(number, Message::decode(body)?)),
+            Row::Schema(id, number) => {
+                self.schemas.insert((id, number), Message::decode(body)?);
+            }
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ mod gaps;
 mod level;
 mod nodes;
 mod random;
+mod schemas;
 mod shards;
 mod sinks;
 mod snapshots;

@@ -25,7 +25,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::future::pending;
 use std::sync::Arc;
 
-use tidegate_proto::v1::Progress;
+use tidegate_proto::v1::{ChangeBatch, Progress};
 use tidegate_proto::{Frame, Sequence, absorb};
 use tokio::time::Instant;
 
@@ -35,6 +35,7 @@ use self::stage::Stages;
 pub use self::window::{Added, Window};
 use crate::error::Result;
 use crate::memory::Account;
+use crate::schema::{Collection, Schemas};
 use crate::sinks::{Extent, Limits, Sink, SinkBatch, memory_of};
 
 /// Most units that are closed and not committed yet, besides the one that is being filled.
@@ -62,6 +63,7 @@ pub struct Delivery {
     limits: Limits,
     memory: Account,
     stages: Stages,
+    schemas: Arc<Schemas>,
     order: Order,
     /// The shard's progress after the last batch that was taken.
     progress: Arc<Progress>,
@@ -102,6 +104,7 @@ impl Delivery {
             sink,
             memory,
             stages,
+            schemas: Arc::default(),
             order: Order::starting_after(after, has, lacks),
             progress: Arc::new(progress),
             extent,
@@ -109,6 +112,12 @@ impl Delivery {
             full: VecDeque::new(),
             window: Window::default(),
         }
+    }
+
+    /// Uses the export's schemas and its contract. Without them, it learns schemas by itself.
+    #[must_use]
+    pub fn with_schemas(self, schemas: Arc<Schemas>) -> Self {
+        Self { schemas, ..self }
     }
 
     /// Whether a frame can be taken now; if not, wait for [`Delivery::next`].
@@ -131,9 +140,11 @@ impl Delivery {
     ///
     /// # Errors
     ///
-    /// `Corrupt` if it does not decode or leaves a hole; errors of stages.
+    /// `Corrupt` if it does not decode or leaves a hole; errors of stages. `Rejected` if the
+    /// export's contract pauses at it: what was taken before can still be committed then.
     pub async fn take(&mut self, frame: &Frame) -> Result<()> {
         let mut decoded = frame.decode()?;
+        let schemas = self.schemas_of(frame, &decoded).await?;
         let rewound = decoded.rewound.is_some();
         let admitted = self.order.admit(frame.first(), frame.last(), rewound)?;
         let delta = decoded.progress.take().unwrap_or_default();
@@ -150,7 +161,8 @@ impl Delivery {
             self.extent.lost = lost;
         }
         if admitted.is_new {
-            let mut batch = self.stages.apply(SinkBatch::new(frame, decoded)?)?;
+            let batch = SinkBatch::new(frame, decoded)?.with_schemas(schemas);
+            let mut batch = self.stages.apply(batch)?;
             batch.skip(admitted.known);
             let changes = &batch.batch.changes;
             added.records = changes.len() as u64;
@@ -161,6 +173,22 @@ impl Delivery {
         }
         self.window.push(self.order.last(), added);
         Ok(())
+    }
+
+    async fn schemas_of(
+        &mut self,
+        frame: &Frame,
+        batch: &ChangeBatch,
+    ) -> Result<Vec<Arc<Collection>>> {
+        let pauses = self.schemas.pauses();
+        if frame.last() <= self.order.last() || !(pauses || self.sink.needs_schemas()) {
+            return Ok(Vec::new());
+        }
+        let schemas = self.schemas.of(batch).await?;
+        if pauses {
+            self.schemas.enforce(batch, &schemas, frame.first())?;
+        }
+        Ok(schemas)
     }
 
     /// The unit that is being filled; opened if there is none.

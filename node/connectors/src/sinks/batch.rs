@@ -6,6 +6,7 @@ use tidegate_proto::v1::{Change, ChangeBatch};
 use tidegate_proto::{Epoch, Frame, Sequence};
 
 use crate::error::{Error, ErrorKind, Result};
+use crate::schema::Collection;
 
 /// Changes of one shard, in order. Cheap to clone.
 ///
@@ -20,6 +21,8 @@ pub struct SinkBatch {
     /// The first sequence of the captured batch; the clock of `batch` belongs to it.
     first: u64,
     places: Places,
+    /// By the index of their collection; empty unless the sink needs them.
+    schemas: Arc<[Arc<Collection>]>,
     memory_bytes: u64,
 }
 
@@ -62,7 +65,18 @@ impl SinkBatch {
         batch.changes.shrink_to_fit();
         let (batch, epoch) = (Arc::new(batch), frame.epoch());
         let (places, memory_bytes) = (Places::Dense(first), memory_of(frame));
-        Ok(Self { batch, epoch, first, places, memory_bytes })
+        Ok(Self { batch, epoch, first, places, schemas: Arc::default(), memory_bytes })
+    }
+
+    pub(crate) fn with_schemas(self, schemas: Vec<Arc<Collection>>) -> Self {
+        Self { schemas: schemas.into(), ..self }
+    }
+
+    /// The schema of the collection with this index, for a sink that needs schemas. It covers the
+    /// captured documents; it may be empty if there are none.
+    pub(crate) fn schema(&self, collection: u32) -> Result<&Arc<Collection>> {
+        let missing = || Error::new(ErrorKind::Corrupt, "a change refers to no known collection");
+        self.schemas.get(collection as usize).ok_or_else(missing)
     }
 
     /// The place of the change at `index`.

@@ -1,14 +1,15 @@
 //! The kinds of sinks, and the `[[sink]]` table of an export file.
 
 use std::fmt::Debug;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use tidegate_proto::v1::Check;
+use tidegate_proto::v1::{Check, Table};
 use tonic::async_trait;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
-use crate::sinks::{Opened, SinkShard};
+use crate::sinks::{Opened, SinkShard, Surroundings};
 
 inventory::collect!(SinkKind);
 
@@ -31,6 +32,11 @@ pub trait SinkSettings: Debug + Send + Sync {
     /// Opens the sink for a shard; from then on the target refuses older epochs.
     async fn open(&self, shard: &SinkShard) -> Result<Opened>;
 
+    /// As [`SinkSettings::open`]; this is what a node calls.
+    async fn open_in(&self, shard: &SinkShard, _around: Surroundings) -> Result<Opened> {
+        self.open(shard).await
+    }
+
     /// Whether these shards of one export may write to the target: `Config` if it has data of
     /// another export with the same name. Changes nothing.
     async fn admits(&self, shards: &[SinkShard]) -> Result<()>;
@@ -47,6 +53,26 @@ pub trait SinkSettings: Debug + Send + Sync {
     /// Fails if a setting makes no sense with this kind of source.
     fn suits(&self, _source: &str) -> Result<()> {
         Ok(())
+    }
+
+    /// Whether all nodes must have the same schemas.
+    fn needs_shared_schemas(&self) -> bool {
+        false
+    }
+
+    /// A check that passes, with a warning for an export with this many shards.
+    fn advice(&self, _shards: usize) -> Option<Check> {
+        None
+    }
+
+    /// A folder that must be the same one on all nodes.
+    fn shared_folder(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// The Delta tables that it has of an export, without the sink's name.
+    async fn tables(&self, _export: &str) -> Result<Vec<Table>> {
+        Ok(Vec::new())
     }
 
     /// Whether the target can report what it has. Standard output cannot.
@@ -77,7 +103,9 @@ impl SinkConfig {
         self.settings().suits(source)
     }
 
-    fn settings(&self) -> &dyn SinkSettings {
+    /// Its operations.
+    #[must_use]
+    pub fn settings(&self) -> &dyn SinkSettings {
         match self {
             #[cfg(feature = "lake")]
             Self::Lake(settings) => settings,
@@ -176,7 +204,7 @@ mod tests {
         let url = toml::toml! { url = "${env:ORDERS_DB}" };
         assert!(matches!(read("postgres", url), Ok(SinkConfig::Postgres(_))));
         let error = read("pigeon", path()).unwrap_err().to_string();
-        assert!(error.contains("use jsonl, kafka, lake, postgres or toy"), "{error}");
+        assert!(error.contains("use delta, jsonl, kafka, lake, postgres or toy"), "{error}");
     }
 
     #[test]

@@ -30,6 +30,11 @@ impl<'a> LineWriter<'a> {
         Ok(Self { batch, documents: batch.batch.documents()?, extended, head })
     }
 
+    #[cfg(feature = "kafka")]
+    pub(super) fn documents(&self) -> &Documents<'a> {
+        &self.documents
+    }
+
     /// Appends the change at `index` to `out`, without a line end. With `too_large`, that number of
     /// bytes takes the place of its documents.
     pub(super) fn write_object(
@@ -57,6 +62,9 @@ impl<'a> LineWriter<'a> {
             self.document(self.documents.after(change)?, after, field("document", out))?;
             self.document(self.documents.before(change)?, before, field("before", out))?;
             write_details(change, self.extended, out)?;
+            if let Some(version) = decoded.schema_version(change) {
+                push_number(version, field("schema", out));
+            }
         }
         let told = Told::of(change);
         match told.word() {

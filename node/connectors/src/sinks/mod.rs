@@ -11,6 +11,8 @@ mod batch;
 mod config;
 #[cfg(test)]
 pub(crate) mod contract;
+#[cfg(feature = "delta")]
+mod delta;
 mod json;
 #[cfg(feature = "jsonl")]
 mod jsonl;
@@ -22,8 +24,11 @@ mod lake;
 mod line;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "objects")]
+mod store;
+mod surroundings;
 #[cfg(test)]
-mod test_kit;
+pub(crate) mod test_kit;
 #[cfg(test)]
 mod toy;
 
@@ -39,6 +44,9 @@ pub use self::config::{
     SinkConfig, SinkSettings, SinkSpec, admits, answers, check, location_settings, open, parse,
     remembers,
 };
+#[cfg(feature = "delta")]
+#[doc(hidden)]
+pub use self::delta::clean_table;
 pub use self::json::{ExtendedJson, write_details};
 #[cfg(feature = "jsonl")]
 pub use self::jsonl::JsonlConfig;
@@ -49,6 +57,7 @@ pub use self::lake::read_manifest;
 pub use self::lake::{Compression, LakeConfig};
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresConfig;
+pub use self::surroundings::{SnapshotWatch, Surroundings};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The shard that is written, and the epoch in which it is owned.
@@ -156,6 +165,11 @@ pub struct Extent {
 pub trait Sink: Send {
     /// The size of its units.
     fn limits(&self) -> Limits;
+
+    /// Whether its batches must come with their schemas.
+    fn needs_schemas(&self) -> bool {
+        false
+    }
 
     /// Creates an empty unit. Several may exist at a time; they are committed in the order in which
     /// they were created.

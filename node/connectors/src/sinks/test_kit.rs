@@ -9,12 +9,12 @@ use crate::sinks::contract::batch_of;
 
 /// A batch of changes of `items` that starts at `first`. Each change is a key and the JSON of its
 /// document, or none for a delete.
-pub(super) fn changes(first: u64, changes: &[(&str, Option<&str>)]) -> Frame {
+pub(crate) fn changes(first: u64, changes: &[(&str, Option<&str>)]) -> Frame {
     changes_of("items", first, changes)
 }
 
 /// The same for another collection.
-pub(super) fn changes_of(collection: &str, first: u64, changes: &[(&str, Option<&str>)]) -> Frame {
+pub(crate) fn changes_of(collection: &str, first: u64, changes: &[(&str, Option<&str>)]) -> Frame {
     let mut builder = BatchBuilder::default();
     for (key, json) in changes {
         let value = json.map(|json| document::parse_json(json.as_bytes()).unwrap());

@@ -74,6 +74,7 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         | Kind::SinkFailed(_)
         | Kind::SinkRejoin(_)
         | Kind::SinkSetAside(_)
+        | Kind::SchemaSeen(_)
         | Kind::Many(_)
         | Kind::Audited(_)
         | Kind::AuditTrim(_) => return None,

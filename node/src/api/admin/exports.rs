@@ -1,9 +1,10 @@
-//! What `tidegate doctor` checks of each export: its shards, its source and its sinks.
+//! What `tidegate doctor` checks of each export: its shards, its schemas, its source and its sinks.
 
-use tidegate_proto::v1::Check;
+use tidegate_proto::v1::{Check, Export};
 use tonic::Status;
 
 use crate::api::admin::{doctor, plan};
+use crate::api::catalog;
 use crate::cluster::Control;
 use crate::log::checkpoint::Motion;
 
@@ -14,19 +15,21 @@ pub(super) async fn check(
     name: &str,
 ) -> Result<Vec<Check>, Status> {
     let mut checks = Vec::new();
-    let specs: Vec<(String, String)> = control.read(|state| {
+    let specs: Vec<Export> = control.read(|state| {
         let wanted = state.exports().filter(|it| name.is_empty() || it.name == name);
         let specs = wanted.map(|export| {
             checks.extend(doctor::shards(motion, state, export));
             checks.extend(doctor::headroom(state, export));
-            (export.name.clone(), export.spec.clone())
+            export.clone()
         });
         specs.collect()
     });
     if specs.is_empty() && !name.is_empty() {
         return Err(Status::not_found(format!("there is no export \"{name}\"")));
     }
-    for (export, spec) in specs {
+    for export in specs {
+        checks.extend(breaks(control, &export));
+        let Export { name: export, spec, .. } = export;
         let mut found = plan::checks(&spec).await;
         if let (Ok(found), Ok(claims)) = (&mut found, plan::claims(control, &spec).await) {
             found.extend(claims);
@@ -37,4 +40,24 @@ pub(super) async fn check(
         );
     }
     Ok(checks)
+}
+
+/// A failed check for each schema with breaks that are not accepted. It names no field: more callers
+/// may run `doctor` than may see schemas.
+fn breaks(control: &Control, export: &Export) -> Vec<Check> {
+    let reports = catalog::reports(control, export, None).into_iter();
+    let checks = reports.filter_map(|report| {
+        let version = report.breaks.iter().rfind(|it| !it.accepted)?.version;
+        let (name, collection) = (&export.name, report.schema?.collection);
+        Some(Check {
+            name: format!("{name}: schema of {collection}"),
+            passed: false,
+            detail: format!("version {version} breaks what [schema] expects"),
+            remedy: format!(
+                "see `tidegate schema show {name} {collection}`; change [schema], or put accepted \
+                 = {{ {collection:?} = {version} }} there"
+            ),
+        })
+    });
+    checks.collect()
 }

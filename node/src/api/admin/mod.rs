@@ -9,7 +9,7 @@ mod doctor;
 mod exports;
 mod gaps;
 mod moves;
-mod names;
+pub(super) mod names;
 mod outlook;
 mod overview;
 mod plan;

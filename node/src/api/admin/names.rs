@@ -4,7 +4,7 @@ use tidegate_proto::v1::{Export, Shard, ShardId};
 use tidegate_raft_store::State;
 use tonic::Status;
 
-pub(super) fn export<'a>(state: &'a State, name: &str) -> Result<&'a Export, Status> {
+pub(crate) fn export<'a>(state: &'a State, name: &str) -> Result<&'a Export, Status> {
     state.export_named(name).ok_or_else(|| {
         Status::not_found(format!(
             "there is no export \"{name}\"; `tidegate export list` shows them"
@@ -13,7 +13,7 @@ pub(super) fn export<'a>(state: &'a State, name: &str) -> Result<&'a Export, Sta
 }
 
 /// The id of an export to filter by; `None`, for all, if no name is given.
-pub(super) fn only(state: &State, name: &str) -> Result<Option<u64>, Status> {
+pub(crate) fn only(state: &State, name: &str) -> Result<Option<u64>, Status> {
     if name.is_empty() { Ok(None) } else { export(state, name).map(|it| Some(it.id)) }
 }
 

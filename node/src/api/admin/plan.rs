@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_connectors::error::{Error, ErrorKind, Result};
-use tidegate_connectors::sinks::{self, SinkShard};
+use tidegate_connectors::sinks::{self, SinkConfig, SinkShard};
 use tidegate_connectors::sources::{self, Source, SourceConfig};
 use tidegate_proto::Epoch;
 use tidegate_proto::v1::{
@@ -16,6 +16,7 @@ use crate::api::admin::changes::{MOVE, changes, step};
 use crate::api::admin::outlook;
 use crate::api::admin::redact;
 use crate::cluster::Control;
+use crate::cluster::folder::strangers;
 use crate::config::{self, ExportSpec};
 
 /// An export file as a command. Fails if it cannot be applied.
@@ -24,7 +25,13 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
     SourceConfig::parse(&spec)?;
     let mut refs = Vec::new();
     for sink in spec.sinks()? {
-        sinks::parse(&sink)?.suits(spec.source_kind()?)?;
+        let config = sinks::parse(&sink)?;
+        config.suits(spec.source_kind()?)?;
+        if config.settings().needs_shared_schemas() && !spec.contract().learns() {
+            let why =
+                format!("sink \"{}\" needs schemas; remove [schema] learn = false", sink.name);
+            return Err(Error::new(ErrorKind::Config, why));
+        }
         refs.push(SinkRef { name: sink.name, kind: sink.kind });
     }
     Ok(ExportPut {
@@ -81,17 +88,14 @@ pub(super) async fn checks(text: &str) -> Result<Vec<Check>> {
     };
     for sink in spec.sinks()? {
         let found = sinks::check(&sinks::parse(&sink)?).await;
-        let named = found
-            .into_iter()
-            .map(|check| Check { name: format!("sink {}: {}", sink.name, check.name), ..check });
-        checks.extend(named);
+        checks.extend(found.into_iter().map(|check| of_sink(&sink.name, check)));
     }
     checks.extend(redact::check(text));
     Ok(checks)
 }
 
-/// Failed checks for sinks whose targets contain what another export of this name delivered: one
-/// that was deleted, or of another cluster. They would refuse all changes.
+/// The checks of sinks that depend on the cluster and on the export's shards. One fails if a target
+/// contains what another export of this name delivered: one that was deleted, or of another cluster.
 pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> {
     let spec = ExportSpec::parse(text)?;
     let (id, mut shards) = control.read(|state| {
@@ -119,7 +123,11 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
             epoch: Epoch(0),
         });
         let shards: Vec<_> = shards.collect();
-        let admitted = sinks::admits(&sinks::parse(&sink)?, &shards).await;
+        let config = sinks::parse(&sink)?;
+        let folder = shared_folder(control, &config).await;
+        let found = folder.into_iter().chain(config.settings().advice(shards.len()));
+        checks.extend(found.map(|check| of_sink(&sink.name, check)));
+        let admitted = sinks::admits(&config, &shards).await;
         // Other problems show in the sink's own checks.
         if let Err(error) = admitted
             && error.kind() == ErrorKind::Config
@@ -130,6 +138,31 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
         }
     }
     Ok(checks)
+}
+
+fn of_sink(sink: &str, check: Check) -> Check {
+    Check { name: format!("sink {sink}: {}", check.name), ..check }
+}
+
+/// Whether all nodes see the same folder, for a sink that needs that.
+async fn shared_folder(control: &Control, config: &SinkConfig) -> Option<Check> {
+    const NAME: &str = "shared folder";
+    let folder = config.settings().shared_folder()?;
+    let strangers = match strangers(control, &folder).await {
+        Ok(strangers) => strangers,
+        Err(error) => return Some(failed(NAME, &error.to_string())),
+    };
+    let silent = (!strangers.silent.is_empty()).then(|| {
+        let names = strangers.silent.join(", ");
+        format!("no answer from {names}; start or remove these nodes, so that it can be proven")
+    });
+    Some(match strangers.complaint(&folder).or(silent) {
+        Some(why) => failed(NAME, &why),
+        None => {
+            let detail = format!("all nodes see the same {}", folder.display());
+            Check { name: NAME.to_owned(), passed: true, detail, ..Check::default() }
+        }
+    })
 }
 
 /// A failed check if sinks cannot get another target before the cluster's upgrade is finished.

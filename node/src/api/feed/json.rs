@@ -49,6 +49,9 @@ pub(super) fn change<'a>(
     document(b",\"document\":", documents.after(change)?, &mut out)?;
     document(b",\"before\":", documents.before(change)?, &mut out)?;
     write_details(change, None, &mut out)?;
+    if let Some(version) = batch.schema_version(change) {
+        write(&mut out, format_args!(",\"schema\":{version}"));
+    }
     novelty(&mut out, Told::of(change));
     times(&mut out, batch, change, at);
     out.push(b'}');

@@ -17,7 +17,10 @@ const IDLE_REPORTS_LEVEL: u32 = 4;
 /// The failures of an export, and the readers and sinks that are stalled although there is work.
 #[must_use]
 pub fn troubles(motion: &Motion, state: &State, export: &Export) -> Vec<Trouble> {
-    let check = Check { motion, state, export, now: Instant::now() };
+    // Most files set none, and this runs often.
+    let spec = export.spec.contains("latency-ms").then(|| ExportSpec::parse(&export.spec).ok());
+    let latency = spec.flatten().and_then(|spec| spec.contract().latency());
+    let check = Check { motion, state, export, latency, now: Instant::now() };
     state.shards_of(export.id).flat_map(|shard| check.shard(shard)).collect()
 }
 
@@ -25,6 +28,8 @@ struct Check<'a> {
     motion: &'a Motion,
     state: &'a State,
     export: &'a Export,
+    /// What the export's file expects of its sinks.
+    latency: Option<Duration>,
     now: Instant,
 }
 
@@ -37,7 +42,7 @@ impl Check<'_> {
         for sink in &self.export.sinks {
             found.extend(match shard.sink_failures.get(&sink.name) {
                 Some(reason) => Some(self.failed(shard, &sink.name, reason)),
-                None => self.sink(shard, &sink.name),
+                None => self.sink(shard, &sink.name).or_else(|| self.late(shard, &sink.name)),
             });
         }
         found
@@ -126,6 +131,18 @@ impl Check<'_> {
         Some(Trouble { still_ms: millis(still), reason, remedy, ..self.trouble(shard, sink) })
     }
 
+    /// A sink that lacks a change which was captured longer ago than the export's file expects.
+    fn late(&self, shard: &Shard, sink: &str) -> Option<Trouble> {
+        let expected = self.latency.filter(|_| self.export.state() != ExportState::Paused)?;
+        let age = self.motion.undelivered(shard.id.unwrap_or_default(), sink, self.now);
+        (age > expected).then(|| Trouble {
+            still_ms: millis(age),
+            reason: format!("it is later than [schema] latency-ms = {}", millis(expected)),
+            remedy: "lower the sink's `delay-ms`, make it faster, or expect less".to_owned(),
+            ..self.trouble(shard, sink)
+        })
+    }
+
     /// How long a sink may wait for more changes, as the export's file sets it.
     fn delay(&self, sink: &str) -> Duration {
         let sinks = ExportSpec::parse(&self.export.spec).and_then(|spec| spec.sinks());
@@ -184,7 +201,7 @@ mod tests {
     fn found(sample: &Sample, motion: &Motion, after: Duration) -> Vec<Trouble> {
         let export = sample.state.exports().next().unwrap();
         let now = Instant::now() + after;
-        let check = Check { motion, state: &sample.state, export, now };
+        let check = Check { motion, state: &sample.state, export, latency: None, now };
         sample.state.shards().flat_map(|shard| check.shard(shard)).collect()
     }
 

@@ -18,7 +18,7 @@ pub(super) struct Draw {
 }
 
 pub(super) fn any_draw() -> impl Strategy<Value = Draw> {
-    (0..36_u8, 0..8_usize, 0..6_u64, prop::bool::weighted(0.15))
+    (0..38_u8, 0..8_usize, 0..6_u64, prop::bool::weighted(0.15))
         .prop_map(|(kind, pick, number, stale)| Draw { kind, pick, number, stale })
 }
 
@@ -90,7 +90,7 @@ pub(super) fn command(state: &State, draw: Draw) -> Kind {
             Kind::SinkSetAside(SinkSetAside { shard: shard.id, epoch, sink, reason })
         }
         29 => vanished(&shard, epoch, draw.number),
-        _ => access_command(name, draw),
+        _ => later_command(name, export.id, draw),
     }
 }
 
@@ -99,12 +99,13 @@ fn create(name: &str) -> Kind {
     Kind::ClusterCreate(ClusterCreate { cluster_id, level: LEVEL, secured: false })
 }
 
-fn access_command(name: &str, draw: Draw) -> Kind {
+fn later_command(name: &str, export_id: u64, draw: Draw) -> Kind {
     match draw.kind {
         30 => access::grant(CallerKind::Certificate, name, draw.stale),
         31 => access::grant(CallerKind::Token, name, true),
         32 => access::revoke(CallerKind::Certificate, name),
         33 => Kind::AuditTrim(AuditTrim { upto: draw.number }),
+        36 | 37 => schemas::seen(export_id, name, NAMES[draw.pick / 3]),
         _ => audit::audited(access::revoke(CallerKind::Token, name)),
     }
 }

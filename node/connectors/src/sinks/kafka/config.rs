@@ -26,6 +26,11 @@ pub(super) struct KafkaConfig {
     /// With [`ValueFormat::Debezium`]; the next, with the others.
     pub(super) schema: Option<bool>,
     pub(super) extended_json: Option<ExtendedJson>,
+    /// The URL of a schema registry, for the formats that have one.
+    pub(super) registry: Option<String>,
+    pub(super) registry_user: Option<String>,
+    pub(super) registry_password: Option<Secret>,
+    pub(super) registry_ca_file: Option<String>,
     pub(super) delivery: Guarantee,
     pub(super) tombstones: bool,
     pub(super) on_too_large: OnTooLarge,
@@ -56,6 +61,10 @@ pub(super) enum ValueFormat {
     Json,
     CloudEvents,
     Debezium,
+    Avro,
+    #[serde(rename = "json-schema")]
+    JsonSchema,
+    Protobuf,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -95,6 +104,10 @@ impl Default for KafkaConfig {
             value: ValueFormat::Json,
             schema: None,
             extended_json: None,
+            registry: None,
+            registry_user: None,
+            registry_password: None,
+            registry_ca_file: None,
             delivery: Guarantee::ExactlyOnce,
             tombstones: true,
             on_too_large: OnTooLarge::Stop,
@@ -154,6 +167,7 @@ impl KafkaConfig {
         ];
         check_bounds(&bounds)?;
         self.check_format()?;
+        self.check_registry()?;
         properties::check(&self.properties)
     }
 
@@ -168,6 +182,45 @@ impl KafkaConfig {
             false if self.schema.is_some() => Err("`schema` needs value = \"debezium\""),
             _ => Ok(()),
         }
+    }
+
+    fn check_registry(&self) -> Result<(), &'static str> {
+        use ValueFormat::{Avro, JsonSchema, Protobuf};
+        let (is_typed, password) =
+            (matches!(self.value, Avro | JsonSchema | Protobuf), &self.registry_password);
+        let is_used =
+            self.registry.is_some() || password.is_some() || self.registry_ca_file.is_some();
+        let broken = [
+            (
+                is_used && !is_typed,
+                "a registry needs value = \"avro\", \"json-schema\" or \"protobuf\"",
+            ),
+            (
+                is_typed && self.registry.is_none(),
+                "this `value` needs registry = \"https://HOST:PORT\"",
+            ),
+            (
+                is_typed && !self.topic.contains(names::COLLECTION),
+                "a topic has one schema; put {collection} into `topic`",
+            ),
+            (
+                is_typed && self.extended_json.is_some(),
+                "this `value` has types of its own; remove `extended-json`",
+            ),
+            (
+                self.registry.as_ref().is_some_and(|url| url.contains('@')),
+                "put the login into `registry-user` and `registry-password`",
+            ),
+            (
+                self.registry_user.is_some() != password.is_some(),
+                "set both `registry-user` and `registry-password`, or neither",
+            ),
+            (
+                password.as_ref().is_some_and(|it| !is_reference(&it.0)),
+                "write registry-password as ${env:NAME} or ${file:PATH}",
+            ),
+        ];
+        broken.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(why))
     }
 
     /// Unless `tls` says otherwise, a password or a certificate implies encryption.

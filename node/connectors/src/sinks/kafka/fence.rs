@@ -23,7 +23,10 @@ use super::names;
 use super::producer::Producer;
 use super::records::Records;
 use super::topics::{Topic, Topics};
+use super::trace::TraceIds;
+use super::typed::Subjects;
 use crate::error::{Error, ErrorKind, Result};
+use crate::kit::path_part;
 use crate::sinks::{Committed, Extent, SinkShard};
 
 /// The key of barriers; compaction keeps one.
@@ -36,6 +39,10 @@ pub(super) struct Owner {
     pub(super) config: KafkaConfig,
     pub(super) shard: SinkShard,
     pub(super) producer: Producer,
+    pub(super) subjects: Option<Subjects>,
+    pub(super) traces: TraceIds,
+    /// The shard, as a path in a URI.
+    pub(super) source: String,
     checkpoint_topic: String,
     checkpoint_key: String,
     /// By collection: those that are known to exist.
@@ -61,6 +68,9 @@ impl Owner {
         let id = (config.delivery == Guarantee::ExactlyOnce).then_some(id.as_str());
         let owner = Self {
             producer: Producer::new(&config, id)?,
+            subjects: Subjects::new(&config)?,
+            traces: TraceIds::new(&shard),
+            source: [&shard.export, &shard.uid, &shard.shard].map(|it| path_part(it)).join("/"),
             checkpoint_topic: names::checkpoint_topic(&config, &shard.export),
             checkpoint_key: names::checkpoint_key(&config, &shard),
             topics: Mutex::default(),

@@ -2,7 +2,8 @@
 //!
 //! A unit is one [`transaction`]: its [`records`], then the shard's [`checkpoint`] in a compacted topic.
 //! [`fence`] separates owners, [`producer`] writes, and [`topics`] creates what is missing.
-//! [`client`] has what all clients of the library share, and [`errors`] explains their errors.
+//! [`client`] has what all clients of the library share, and [`errors`] explains their errors. [`typed`]
+//! values have a schema in a [`registry`].
 //! The library's calls block, so they run on threads that may.
 //!
 //! Memory: the records of up to three units of `batch-bytes`, and the library's copy of the one that
@@ -19,9 +20,11 @@ mod names;
 mod producer;
 mod properties;
 mod records;
+mod registry;
 mod topics;
 mod trace;
 mod transaction;
+mod typed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +34,7 @@ use tonic::async_trait;
 
 use self::config::{KafkaConfig, ValueFormat};
 use self::fence::Owner;
+use self::registry::Registry;
 use self::transaction::Transaction;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
@@ -68,7 +72,18 @@ impl SinkSettings for KafkaConfig {
     async fn check(&self) -> Vec<Check> {
         let config = self.clone();
         let checks = blocking(SYSTEM, move || Ok(check::check(&config))).await;
-        checks.unwrap_or_else(|error| vec![check_result("kafka", Err(error.to_string()))])
+        let mut checks =
+            checks.unwrap_or_else(|error| vec![check_result("kafka", Err(error.to_string()))]);
+        if let Some(registry) = Registry::new(self).transpose() {
+            let checked = async { registry?.check().await };
+            checks
+                .push(check_result("schema registry", checked.await.map_err(|it| it.to_string())));
+        }
+        checks
+    }
+
+    fn needs_shared_schemas(&self) -> bool {
+        self.registry.is_some()
     }
 
     fn suits(&self, source: &str) -> Result<()> {
@@ -107,6 +122,10 @@ impl Sink for KafkaSink {
             collections: COLLECTIONS_MAX,
             delay: Duration::from_millis(config.delay_ms),
         }
+    }
+
+    fn needs_schemas(&self) -> bool {
+        self.0.subjects.is_some()
     }
 
     fn unit(&self) -> Box<dyn Unit> {

@@ -1,5 +1,8 @@
 //! Changes as records: key, value and headers.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::BaseRecord;
 use tidegate_proto::Key;
@@ -8,11 +11,13 @@ use tidegate_proto::v1::{Change, Operation};
 
 use super::config::{KafkaConfig, OnTooLarge, ValueFormat};
 use super::debezium::Envelopes;
+use super::fence::Owner;
 use super::names::COLLECTION;
 use super::topics::Topic;
 use super::trace::TraceIds;
+use super::typed::{Input, Subject};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{operation_name, path_part};
+use crate::kit::operation_name;
 use crate::sinks::line::{LineWriter, push_number};
 use crate::sinks::{ChangeId, SinkBatch, SinkShard};
 
@@ -50,23 +55,24 @@ struct Record {
 }
 
 impl Records {
-    /// `topics` has the collections of all changes, in order. Marks of gaps are left out.
+    /// `topics` has the collections of all changes, in order; `subjects` has them by their index in the
+    /// batch, if values are typed. Marks of gaps are left out.
     pub(super) fn encode(
-        config: &KafkaConfig,
-        shard: &SinkShard,
+        owner: &Owner,
         topics: Vec<(String, Topic)>,
+        subjects: &BTreeMap<u32, Arc<Subject>>,
         batch: &SinkBatch,
     ) -> Result<Self> {
-        let source = [&shard.export, &shard.uid, &shard.shard].map(|it| path_part(it)).join("/");
+        let Owner { config, shard, source, traces, .. } = owner;
         let lines = LineWriter::new(shard, batch, config.extended_json)?;
         let envelopes = (config.value == ValueFormat::Debezium)
             .then(|| Envelopes::new(shard, batch, config.schema == Some(true)))
             .transpose()?;
         let encoder =
-            Encoder { config, shard, source: &source, topics: &topics, batch, lines, envelopes };
+            Encoder { config, shard, source, topics: &topics, subjects, batch, lines, envelopes };
         let (bytes, records) = encoder.all()?;
-        let (traces, shard) = (TraceIds::new(shard), shard.shard.clone());
-        Ok(Self { shard, format: config.value, traces, topics, bytes, records })
+        let (shard, format) = (shard.shard.clone(), config.value);
+        Ok(Self { shard, format, traces: *traces, topics, bytes, records })
     }
 
     /// The names of the topics that they go to.
@@ -116,6 +122,7 @@ struct Encoder<'a> {
     /// The shard, as a path in a URI.
     source: &'a str,
     topics: &'a [(String, Topic)],
+    subjects: &'a BTreeMap<u32, Arc<Subject>>,
     batch: &'a SinkBatch,
     lines: LineWriter<'a>,
     envelopes: Option<Envelopes<'a>>,
@@ -178,6 +185,11 @@ impl Encoder<'_> {
             return self.lines.write_object(index, too_large, out);
         }
         let (change, id) = (&self.batch.batch.changes[index], self.batch.place(index));
+        if let Some(subject) = self.subjects.get(&change.collection) {
+            let (shard, documents) = (&self.shard.shard, self.lines.documents());
+            return subject
+                .write(&Input { shard, batch: self.batch, documents, index, too_large }, out);
+        }
         if let Some(envelopes) = &self.envelopes {
             return envelopes.value(change, topic, too_large, out);
         }

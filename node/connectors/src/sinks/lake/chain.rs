@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::client::{CreateOutcome, Store};
+use super::config::DocumentForm;
 use super::export_owner;
 use super::manifest::Manifest;
 use super::names;
 use crate::error::{Error, ErrorKind, Result};
+use crate::sinks::store::{CreateOutcome, Store};
 use crate::sinks::{Committed, SinkShard};
 
 /// The most manifests that may be added during the search for the end.
@@ -25,6 +26,7 @@ pub(super) struct Chain {
     tail: Option<Link>,
     /// Whether the export's folder is known to belong to this export.
     claimed: bool,
+    documents: DocumentForm,
 }
 
 #[derive(Clone, Debug)]
@@ -53,7 +55,7 @@ impl Chain {
     /// belongs to another export.
     pub(super) async fn claim(&mut self) -> Result<()> {
         if !self.claimed {
-            export_owner::claim(&self.store, &self.shard).await?;
+            export_owner::claim(&self.store, &self.shard, self.documents).await?;
             self.claimed = true;
         }
         Ok(())

@@ -1,15 +1,11 @@
 //! The settings of a lake in an export file.
 
-use std::path::PathBuf;
-
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{Secret, resolve};
+use crate::error::Result;
+use crate::kit::Secret;
 use crate::sinks::ExtendedJson;
-
-/// What errors call the settings.
-pub(super) const SECTION: &str = "[[sink]] of kind \"lake\"";
+use crate::sinks::store::Address;
 
 /// Keys of a `[[sink]]` of kind `lake`.
 #[derive(Clone, Debug, Deserialize)]
@@ -87,108 +83,32 @@ impl DocumentForm {
     }
 }
 
-/// The location of a lake.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Location {
-    /// On this node's disk.
-    Folder(PathBuf),
-    /// In a bucket, below a prefix.
-    Bucket { service: Service, bucket: String, prefix: String },
-}
-
-/// The service that stores a bucket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Service {
-    /// Amazon S3 or a compatible store.
-    S3,
-    /// Google Cloud Storage.
-    Google,
-    /// Azure Blob Storage, where a bucket is a container of a storage account.
-    Azure { account: String },
-}
-
-/// Host suffixes that may follow the name of an Azure storage account.
-const AZURE_HOSTS: [&str; 2] = [".blob.core.windows.net", ".dfs.core.windows.net"];
-
 impl LakeConfig {
     /// Checks the settings, without contacting any other system.
     pub(super) fn validate(&self) -> Result<()> {
+        let address = self.address();
         if !(64 << 10..=1 << 30).contains(&self.target_file_bytes) {
-            return Err(refuse("target-file-bytes must be from 65536 to 1073741824"));
+            return Err(address.refuse("target-file-bytes must be from 65536 to 1073741824"));
         }
         if self.extended_json.is_some() && self.documents != DocumentForm::Json {
-            return Err(refuse("extended-json needs documents = \"json\""));
+            return Err(address.refuse("extended-json needs documents = \"json\""));
         }
-        let (access, secret) = (self.access_key.is_some(), self.secret_key.is_some());
-        match self.location()? {
-            Location::Bucket { service: Service::Google | Service::Azure { .. }, .. } if access => {
-                Err(refuse("access-key is for s3:// only; set secret-key alone"))
-            }
-            Location::Bucket { service: Service::S3, .. } | Location::Folder(_)
-                if access != secret =>
-            {
-                Err(refuse("access-key and secret-key go together"))
-            }
-            Location::Bucket { .. } | Location::Folder(_) => Ok(()),
+        address.validate()
+    }
+
+    pub(in crate::sinks) fn address(&self) -> Address<'_> {
+        Address {
+            kind: "lake",
+            name: super::SYSTEM,
+            path: &self.path,
+            endpoint: self.endpoint.as_deref(),
+            region: &self.region,
+            access_key: self.access_key.as_ref(),
+            secret_key: self.secret_key.as_ref(),
+            allow_http: self.allow_http,
+            ca_file: self.ca_file.as_deref(),
         }
     }
-
-    pub(super) fn location(&self) -> Result<Location> {
-        let Some((scheme, rest)) = self.path.split_once("://") else {
-            if !self.path.starts_with('/') {
-                return Err(refuse("path must be absolute: a node may start anywhere"));
-            }
-            return Ok(Location::Folder(PathBuf::from(&self.path)));
-        };
-        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let (service, bucket) = match scheme {
-            "s3" => (Service::S3, name),
-            "gs" => (Service::Google, name),
-            "az" => parse_azure(name)?,
-            _ => {
-                return Err(refuse(
-                    "path must be a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
-                     az://CONTAINER@ACCOUNT/PREFIX",
-                ));
-            }
-        };
-        if bucket.is_empty() {
-            return Err(refuse("path names no bucket; write s3://BUCKET/PREFIX"));
-        }
-        let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
-        Ok(Location::Bucket { service, bucket, prefix })
-    }
-
-    /// The access key and its secret, with references resolved.
-    pub(super) fn credentials(&self) -> Result<Option<(String, String)>> {
-        let (Some(access), Some(secret)) = (&self.access_key, &self.secret_key) else {
-            return Ok(None);
-        };
-        Ok(Some((resolve(&access.0)?, resolve(&secret.0)?)))
-    }
-
-    /// The secret of a service that needs no other key, with references resolved.
-    pub(super) fn secret(&self) -> Result<Option<String>> {
-        self.secret_key.as_ref().map(|secret| resolve(&secret.0)).transpose()
-    }
-}
-
-/// Parses `CONTAINER@ACCOUNT`, or `CONTAINER@HOST` as shown by Azure.
-fn parse_azure(name: &str) -> Result<(Service, &str)> {
-    let (container, host) = name.split_once('@').unwrap_or((name, ""));
-    let known = AZURE_HOSTS.iter().find_map(|end| host.strip_suffix(end));
-    let account = known.unwrap_or(host);
-    if account.is_empty() || !account.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        return Err(refuse(
-            "path names no storage account; write az://CONTAINER@ACCOUNT/PREFIX, and set \
-             `endpoint` if the account is not at blob.core.windows.net",
-        ));
-    }
-    Ok((Service::Azure { account: account.to_owned() }, container))
-}
-
-pub(super) fn refuse(why: &str) -> Error {
-    Error::new(ErrorKind::Config, format!("{SECTION}: {why}"))
 }
 
 fn target_file_bytes() -> u64 {
@@ -211,6 +131,7 @@ fn region() -> String {
 mod tests {
     use super::*;
     use crate::kit::parse;
+    use crate::sinks::store::{Location, Service};
 
     fn read(table: toml::Table) -> Result<LakeConfig> {
         let config: LakeConfig = parse("[[sink]]", table)?;
@@ -223,7 +144,7 @@ mod tests {
         let location = |path: &str| {
             let mut table = toml::Table::new();
             table.insert("path".into(), path.into());
-            read(table).and_then(|config| config.location())
+            read(table).and_then(|config| config.address().location())
         };
         let bucket = |service, bucket: &str, prefix: &str| Location::Bucket {
             service,
@@ -265,7 +186,7 @@ mod tests {
         });
         let config = config.unwrap();
         assert!(!format!("{config:?}").contains("hush"));
-        assert_eq!(config.credentials().unwrap(), Some(("AKIA".into(), "hush".into())));
+        assert_eq!(config.address().credentials().unwrap(), Some(("AKIA".into(), "hush".into())));
     }
 
     #[test]

@@ -8,12 +8,12 @@
 use serde::{Deserialize, Serialize};
 use tidegate_proto::Sequence;
 
-use super::client::{CreateOutcome, Store};
 use super::config::DocumentForm;
 use super::manifest::REMEDY;
 use super::names;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sinks::SinkShard;
+use crate::sinks::store::{CreateOutcome, Store};
 
 #[derive(Debug, Deserialize, Serialize)]
 struct Owner {
@@ -31,7 +31,11 @@ fn is_default(documents: &DocumentForm) -> bool {
 
 /// Whether the folder is claimed. `Config` if another export of the same name has claimed it, or if
 /// its files have documents of another form.
-pub(super) async fn is_claimed(store: &Store, shard: &SinkShard) -> Result<bool> {
+pub(super) async fn is_claimed(
+    store: &Store,
+    shard: &SinkShard,
+    documents: DocumentForm,
+) -> Result<bool> {
     let path = names::owner(&shard.export);
     let Some(bytes) = store.get(&path).await? else { return Ok(false) };
     let owner: Owner = serde_json::from_slice(&bytes).map_err(|error| {
@@ -40,12 +44,12 @@ pub(super) async fn is_claimed(store: &Store, shard: &SinkShard) -> Result<bool>
     })?;
     // An export that claims the folder has delivered something, or is about to.
     let claimed = shard.owns(&owner.uid, Sequence(1), "the lake", REMEDY)?;
-    if owner.documents != store.documents() {
+    if owner.documents != documents {
         let what = format!(
             "the lake's files have `documents = \"{}\"`, and the sink is set to \"{}\": readers \
              could not take them for one table. Set it back, or give the sink another `path`",
             owner.documents.name(),
-            store.documents().name()
+            documents.name()
         );
         return Err(Error::new(ErrorKind::Config, what));
     }
@@ -54,14 +58,14 @@ pub(super) async fn is_claimed(store: &Store, shard: &SinkShard) -> Result<bool>
 
 /// Claims the folder, unless it is claimed: then like [`is_claimed`]. Call this before delivering
 /// anything. A repeat has no effect.
-pub(super) async fn claim(store: &Store, shard: &SinkShard) -> Result<()> {
+pub(super) async fn claim(store: &Store, shard: &SinkShard, documents: DocumentForm) -> Result<()> {
     let (export, uid) = (shard.export.clone(), shard.uid.clone());
-    let owner = Owner { export, uid, documents: store.documents() };
+    let owner = Owner { export, uid, documents };
     let bytes = serde_json::to_vec(&owner).map_err(|error| {
         Error::new(ErrorKind::Corrupt, "encode the claim of the lake's folder").because(error)
     })?;
     match store.create(&names::owner(&shard.export), bytes.into()).await? {
         CreateOutcome::Created => Ok(()),
-        CreateOutcome::Existed => is_claimed(store, shard).await.map(drop),
+        CreateOutcome::Existed => is_claimed(store, shard, documents).await.map(drop),
     }
 }

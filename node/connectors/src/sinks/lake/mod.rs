@@ -10,12 +10,9 @@
 //! Memory: for each collection, the rows of one row group and the encoded bytes of earlier ones;
 //! all of it together less than `target-file-bytes`.
 
-mod buckets;
 mod chain;
-mod client;
 mod columns;
 mod config;
-mod credentials;
 mod encode;
 mod export_owner;
 mod form;
@@ -35,23 +32,24 @@ use tokio::sync::Mutex;
 use tonic::async_trait;
 
 use self::chain::Chain;
-use self::client::{CreateOutcome, Store};
 pub use self::config::{Compression, LakeConfig};
 use self::encode::FileSettings;
 use self::gather::{OpenFiles, Sealed};
 pub use self::manifest::read_manifest;
 use self::sweep::Sweeper;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::kit::{clock, compute, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
+use crate::sinks::store::Store;
 use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "the lake";
 /// Most files that are written at the same time.
 const UPLOADS_MAX: usize = 4;
-/// How many races a check runs.
-const RACES: u32 = 3;
+/// A lake that may get more files in a day is slow to query within weeks.
+const FILES_A_DAY: u64 = 3_000;
+const DAY_MS: u64 = 86_400_000;
 
 inventory::submit!(SinkKind {
     name: "lake",
@@ -66,8 +64,8 @@ inventory::submit!(SinkKind {
 #[async_trait]
 impl SinkSettings for LakeConfig {
     async fn open(&self, shard: &SinkShard) -> Result<Opened> {
-        let store = Store::open(self)?;
-        let chain = Chain::open(store.clone(), shard.clone()).await?;
+        let store = Store::open(&self.address())?;
+        let chain = Chain::open(store.clone(), shard.clone(), self.documents).await?;
         let committed = chain.committed()?;
         let settings = FileSettings {
             compression: self.compression,
@@ -88,47 +86,27 @@ impl SinkSettings for LakeConfig {
 
     async fn admits(&self, shards: &[SinkShard]) -> Result<()> {
         let Some(shard) = shards.first() else { return Ok(()) };
-        export_owner::is_claimed(&Store::open(self)?, shard).await.map(drop)
+        export_owner::is_claimed(&Store::open(&self.address())?, shard, self.documents)
+            .await
+            .map(drop)
     }
 
     async fn check(&self) -> Vec<Check> {
-        let tried = async { race_owners(&Store::open(self)?).await };
-        let check = match tried.await {
-            Ok(CreateOutcome::Existed) => {
-                check_result("lake", Ok("writes, and refuses a second owner".to_owned()))
-            }
-            Ok(CreateOutcome::Created) => Check {
-                remedy: "use a store that supports them".to_owned(),
-                ..check_result("lake", Err("ignores conditional writes".to_owned()))
-            },
-            Err(error) => check_result("lake", Err(error.to_string())),
-        };
-        vec![check]
+        vec![self.address().check().await]
     }
 
     async fn answers(&self) -> bool {
-        let Ok(store) = Store::open(self) else { return false };
-        store.probe().await.is_ok()
+        self.address().answers().await
     }
-}
 
-/// Races several requests to create a file, a few times. Returns the outcome of a later request:
-/// `Existed` if the store can keep owners apart.
-async fn race_owners(store: &Store) -> Result<CreateOutcome> {
-    for race in 0..RACES {
-        let path = format!(".tidegate-check-{}-{race}", clock::now_ms());
-        let second = match store.create_racing(&path, "check".into()).await {
-            Ok(_) => store.create(&path, "check".into()).await,
-            Err(error) if error.kind() == ErrorKind::Config => Err(error),
-            Err(error) => return Err(error),
-        };
-        let deleted = store.delete(&path).await;
-        if second? == CreateOutcome::Created {
-            return Ok(CreateOutcome::Created);
-        }
-        deleted?;
+    fn advice(&self, shards: usize) -> Option<Check> {
+        let files = shards as u64 * DAY_MS / self.delay_ms.max(1);
+        let detail = format!(
+            "warning: up to {files} files a day for each collection that keeps changing, and a lake \
+             never merges them; for tables to query, use kind = \"delta\", or raise delay-ms"
+        );
+        (files > FILES_A_DAY).then(|| check_result("files", Ok(detail)))
     }
-    Ok(CreateOutcome::Existed)
 }
 
 /// The lake, open for one shard.

@@ -1,14 +1,16 @@
 //! Decides which fields of documents get columns of their own in a data file.
 //!
-//! This is decided once per file, from its first rows alone, so that the same rows always produce
-//! the same file. A value that does not have its field's type stays in the rest of the document:
-//! nothing is ever converted.
+//! This is decided once per file, by a survey of its first rows alone: the export's schema changes
+//! with time, and the same rows must always produce the same file. A value that does not have its
+//! field's type stays in the rest of the document: nothing is ever converted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
-use tidegate_proto::document::{Dictionary, DocumentError, Members, Node, Reader};
+use tidegate_proto::document::{Dictionary, DocumentError, Part};
+use tidegate_proto::v1::{SchemaField, ValueKind};
+
+use crate::schema::survey::{Sizes, Survey};
 
 /// Files with fewer documents are not shredded: columns would save little, and this way all files
 /// of a small collection have the same schema. Some readers require that for a table.
@@ -17,42 +19,26 @@ const ROWS_MIN: u32 = 1024;
 const ROWS_MAX: u32 = 8192;
 /// Most columns of a file.
 const LEAVES_MAX: usize = 64;
-/// Most names that are tracked, at the top level and within each object: documents that are used as
-/// maps have an unlimited number.
-const NAMES_MAX: usize = 1024;
-const INNER_NAMES_MAX: usize = 64;
+/// Most levels of objects that have columns.
+const DEPTH_MAX: usize = 2;
 /// Percentage of a field's values that must have its type.
-const TYPE_PERCENT_MIN: u32 = 95;
+const TYPE_PERCENT_MIN: u64 = 95;
 /// Percentage of the documents that must have the field.
-const PRESENT_PERCENT_MIN: u32 = 25;
+const PRESENT_PERCENT_MIN: u64 = 25;
 /// Precisions of decimal columns: what fits a Parquet INT64, and the maximum.
-const DIGITS: [u8; 2] = [18, 38];
+const DIGITS: [u32; 2] = [18, 38];
 /// Scales of decimal columns. There are few, so that most files of a collection have the same
 /// columns: some readers only accept them as one table then.
-const SCALES: [u8; 5] = [2, 4, 6, 9, 12];
+const SCALES: [u32; 5] = [2, 4, 6, 9, 12];
 
 /// Statistics of the first documents of a file.
-#[derive(Debug, Default)]
-pub(super) struct Profile {
-    rows: u32,
-    fields: BTreeMap<String, Shape>,
-}
+#[derive(Debug)]
+pub(super) struct Profile(Survey);
 
-/// Statistics of one field's values.
-#[derive(Debug, Default)]
-struct Shape {
-    values: u32,
-    booleans: u32,
-    integers: u32,
-    decimals: u32,
-    doubles: u32,
-    strings: u32,
-    times: u32,
-    objects: u32,
-    /// The most digits before the decimal point, and after it.
-    digits: u8,
-    scale: u8,
-    fields: BTreeMap<String, Shape>,
+impl Default for Profile {
+    fn default() -> Self {
+        Self(Survey::new(Sizes::Exact))
+    }
 }
 
 impl Profile {
@@ -62,125 +48,79 @@ impl Profile {
         dictionary: Dictionary<'_>,
         value: &[u8],
     ) -> Result<bool, DocumentError> {
-        if self.rows == ROWS_MAX {
+        if self.0.documents() == u64::from(ROWS_MAX) {
             return Ok(false);
         }
-        self.rows += 1;
-        let (mut reader, node) = Reader::open(dictionary, value)?;
-        if let Node::Object(members) = node {
-            examine(&mut self.fields, &mut reader, &members, true)?;
-        }
+        let sightings = self.0.examine(Part::new(dictionary, value))?;
+        self.0.count(&sightings, 1);
         Ok(true)
     }
 
     /// The fields to shred; `None` to shred nothing.
     pub(super) fn schema(&self) -> Option<DataType> {
-        let mut leaves = LEAVES_MAX;
-        let fields = choose(&self.fields, self.rows, &mut leaves);
-        (self.rows >= ROWS_MIN && !fields.is_empty()).then_some(DataType::Struct(fields))
+        let (seen, mut leaves) = (self.0.observation(), LEAVES_MAX);
+        let fields = choose(&seen.fields, &[], seen.documents, &mut leaves);
+        (seen.documents >= u64::from(ROWS_MIN) && !fields.is_empty())
+            .then_some(DataType::Struct(fields))
     }
 }
 
-fn examine<'a>(
-    fields: &mut BTreeMap<String, Shape>,
-    reader: &mut Reader<'a>,
-    members: &Members<'a>,
-    outermost: bool,
-) -> Result<(), DocumentError> {
-    for index in 0..members.count {
-        let name = reader.name(members, index)?;
-        let node = reader.member(members, index)?.node;
-        if !fields.contains_key(name) {
-            let most = if outermost { NAMES_MAX } else { INNER_NAMES_MAX };
-            if fields.len() == most || name.is_empty() {
-                continue;
-            }
-            fields.insert(name.to_owned(), Shape::default());
-        }
-        let Some(shape) = fields.get_mut(name) else { continue };
-        shape.add(&node);
-        if let (Node::Object(members), true) = (&node, outermost) {
-            examine(&mut shape.fields, reader, members, false)?;
-        }
-    }
-    Ok(())
+/// Whether nearly all values of a field are of these kinds.
+fn is_mostly(field: &SchemaField, kinds: &[ValueKind]) -> bool {
+    let count = field.types.iter().filter(|it| kinds.contains(&it.kind())).map(|it| it.count);
+    share(count.sum(), field.values()) >= TYPE_PERCENT_MIN
 }
 
-impl Shape {
-    fn add(&mut self, node: &Node<'_>) {
-        // A null fits every type.
-        self.values += u32::from(!matches!(node, Node::Null));
-        match node {
-            Node::Bool(_) => self.booleans += 1,
-            Node::Int(whole) => self.integer(*whole),
-            Node::Decimal { unscaled, scale } => self.decimal(*unscaled, *scale),
-            Node::Double(_) => self.doubles += 1,
-            Node::String(_) => self.strings += 1,
-            Node::TimestampMicros(_) => self.times += 1,
-            Node::Object(_) => self.objects += 1,
-            // These are rare, or have no suitable column type: they stay in the document.
-            Node::Null | Node::Float(_) | Node::Binary(_) | Node::Array(_) => {}
-        }
-    }
-
-    fn integer(&mut self, value: i64) {
-        self.integers += 1;
-        self.digits = self.digits.max(digits_of(value.into()));
-    }
-
-    fn decimal(&mut self, unscaled: i128, scale: u8) {
-        self.decimals += 1;
-        self.digits = self.digits.max(digits_of(unscaled).saturating_sub(scale));
-        self.scale = self.scale.max(scale);
-    }
-
-    /// The scalar type of nearly all values.
-    fn scalar(&self) -> Option<DataType> {
-        let most = |count: u32| share(count, self.values) >= TYPE_PERCENT_MIN;
-        Some(match () {
-            () if most(self.booleans) => DataType::Boolean,
-            () if most(self.integers) => DataType::Int64,
-            () if most(self.integers + self.decimals) => return self.decimal_type(),
-            () if most(self.doubles) => DataType::Float64,
-            () if most(self.strings) => DataType::Utf8,
-            () if most(self.times) => {
-                DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
-            }
-            () => return None,
-        })
-    }
-
-    /// Wide enough for all values seen. Later values that do not fit stay in the document.
-    fn decimal_type(&self) -> Option<DataType> {
-        let precision = |scale| {
-            let needed = self.digits.checked_add(scale)?;
-            DIGITS.into_iter().find(|digits| *digits >= needed)
-        };
-        let least = precision(self.scale)?;
-        let wider = SCALES.into_iter().find(|scale| *scale >= self.scale);
-        let scale = wider.filter(|scale| precision(*scale) == Some(least)).unwrap_or(self.scale);
-        Some(DataType::Decimal128(least, i8::try_from(scale).ok()?))
-    }
+/// The scalar type of nearly all values. Other kinds are rare, or have no suitable column type.
+fn scalar(field: &SchemaField) -> Option<DataType> {
+    use ValueKind::{Boolean, Decimal, Double, Integer, Text, Timestamp};
+    let most = |kinds: &[ValueKind]| is_mostly(field, kinds);
+    Some(match () {
+        () if most(&[Boolean]) => DataType::Boolean,
+        () if most(&[Integer]) => DataType::Int64,
+        () if most(&[Integer, Decimal]) => return decimal_type(field),
+        () if most(&[Double]) => DataType::Float64,
+        () if most(&[Text]) => DataType::Utf8,
+        () if most(&[Timestamp]) => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        () => return None,
+    })
 }
 
-/// Chooses the most frequent fields until no `leaves` are left.
-fn choose(shapes: &BTreeMap<String, Shape>, rows: u32, leaves: &mut usize) -> Fields {
-    let mut by_use: Vec<(&String, &Shape)> = shapes
-        .iter()
-        .filter(|(name, shape)| {
-            share(shape.values, rows) >= PRESENT_PERCENT_MIN && !differs_only_in_case(shapes, name)
+/// Wide enough for all values seen. Later values that do not fit stay in the document.
+fn decimal_type(field: &SchemaField) -> Option<DataType> {
+    let digits = field.types.iter().map(|it| it.digits).max()?;
+    let seen = field.types.iter().map(|it| it.scale).max()?;
+    let precision = |scale| DIGITS.into_iter().find(|precision| *precision >= digits + scale);
+    let least = precision(seen)?;
+    let wider = SCALES.into_iter().find(|scale| *scale >= seen);
+    let scale = wider.filter(|scale| precision(*scale) == Some(least)).unwrap_or(seen);
+    Some(DataType::Decimal128(least.try_into().ok()?, scale.try_into().ok()?))
+}
+
+/// Chooses the most frequent fields of the object at `path`, until no `leaves` are left.
+fn choose(all: &[SchemaField], path: &[String], rows: u64, leaves: &mut usize) -> Fields {
+    let members = all.iter().filter_map(|field| {
+        let (name, parent) = field.path.split_last()?;
+        (parent == path && path.len() < DEPTH_MAX && !name.is_empty()).then_some((name, field))
+    });
+    let folded: Vec<_> = members.clone().map(|(name, _)| name.to_lowercase()).collect();
+    // Some readers cannot distinguish names that differ only in case.
+    let is_unique = |name: String| folded.iter().filter(|other| **other == name).count() == 1;
+    let mut by_use: Vec<_> = members
+        .filter(|(name, field)| {
+            share(field.values(), rows) >= PRESENT_PERCENT_MIN && is_unique(name.to_lowercase())
         })
         .collect();
-    by_use.sort_by_key(|(name, shape)| (u32::MAX - shape.values, *name));
+    by_use.sort_by_key(|(name, field)| (u64::MAX - field.values(), *name));
     let mut chosen = Vec::new();
-    for (name, shape) in by_use {
-        let data_type = if share(shape.objects, shape.values) >= TYPE_PERCENT_MIN {
-            let inner = choose(&shape.fields, shape.values, leaves);
+    for (name, field) in by_use {
+        let data_type = if is_mostly(field, &[ValueKind::Object]) {
+            let inner = choose(all, &field.path, field.values(), leaves);
             if inner.is_empty() { None } else { Some(DataType::Struct(inner)) }
         } else if *leaves == 0 {
             None
         } else {
-            let scalar = shape.scalar();
+            let scalar = scalar(field);
             *leaves -= usize::from(scalar.is_some());
             scalar
         };
@@ -190,19 +130,9 @@ fn choose(shapes: &BTreeMap<String, Shape>, rows: u32, leaves: &mut usize) -> Fi
     chosen.into()
 }
 
-/// Whether another field's name differs only in case: some readers cannot distinguish them.
-fn differs_only_in_case(shapes: &BTreeMap<String, Shape>, name: &str) -> bool {
-    let folded = name.to_lowercase();
-    shapes.keys().any(|other| other != name && other.to_lowercase() == folded)
-}
-
 /// `part` as a percentage of `whole`, rounded down.
-fn share(part: u32, whole: u32) -> u32 {
-    part.saturating_mul(100).checked_div(whole).unwrap_or(0)
-}
-
-fn digits_of(value: i128) -> u8 {
-    value.unsigned_abs().checked_ilog10().map_or(0, |log| u8::try_from(log + 1).unwrap_or(u8::MAX))
+fn share(part: u64, whole: u64) -> u64 {
+    (part * 100).checked_div(whole).unwrap_or(0)
 }
 
 #[cfg(test)]

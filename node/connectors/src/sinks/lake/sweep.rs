@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::chain::Chain;
-use super::client::Store;
 use super::names;
 use crate::error::Result;
 use crate::kit::{OwnedTask, path_part};
 use crate::sinks::SinkShard;
+use crate::sinks::store::Store;
 
 /// Younger files are kept: their owner may not know yet that it was fenced.
 const AGE_MS_MIN: i64 = 60 * 60 * 1000;

@@ -6,7 +6,7 @@ mod losses;
 mod s3;
 mod shredding;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use arrow::array::{Array as _, AsArray as _, StructArray};
 use arrow::datatypes::UInt64Type;
@@ -19,15 +19,11 @@ use super::config::DocumentForm;
 use super::manifest::{Kind, Manifest};
 use super::*;
 use crate::delivery::test_driver::Trial;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::sinks::contract::{self, Target, altered, batch, batch_of, shard};
+use crate::sinks::store::test_server::python;
 
 struct Folder(tempfile::TempDir);
-
-/// The Python environment of the install script.
-fn python() -> PathBuf {
-    Path::new(&std::env::var_os("HOME").unwrap()).join(".cache/tidegate/py/bin/python")
-}
 
 #[async_trait]
 impl Target for Folder {
@@ -334,8 +330,8 @@ async fn only_old_unlisted_files_of_earlier_epochs_are_deleted() {
     let orphan = put(&shard(1), 4, 6);
     let own = put(&shard(2), 4, 5);
     let foreign = put(&SinkShard { shard: "table/0-1".into(), ..shard(1) }, 4, 6);
-    let store = Store::open(&folder.config()).unwrap();
-    let fence = Chain::open(store.clone(), shard(2)).await.unwrap().length();
+    let store = Store::open(&folder.config().address()).unwrap();
+    let fence = Chain::open(store.clone(), shard(2), DocumentForm::Variant).await.unwrap().length();
     let second = shard(2);
     let sweep = |now_ms| sweep::sweep(&store, &second, fence, now_ms);
     let now_ms = clock::now_ms();

@@ -4,7 +4,9 @@ use tidegate_proto::Decimal;
 use tidegate_proto::document::{Node, Part, Reader, tags};
 
 use super::config::ColumnType;
-use super::{numeric, time};
+use super::numeric;
+use crate::schema::time;
+use crate::schema::value::{RANGE, TYPE, WHOLE, exact, floating};
 
 /// Microseconds from 1970 to 2000, PostgreSQL's epoch.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
@@ -13,11 +15,6 @@ const TIMESTAMP_MIN: i64 = -211_813_488_000_000_000;
 
 /// Reasons why a value is not in its column. They never contain the value.
 pub(super) const NUL: &str = "holds U+0000";
-pub(super) const TYPE: &str = "is of another type";
-pub(super) const RANGE: &str = "is out of range";
-/// A local time without a zone is not a point in time.
-pub(super) const ZONE: &str = "names no time zone";
-const WHOLE: &str = "is not a whole number";
 const DAMAGED: &str = "does not decode";
 
 /// Appends `value` in the wire format of this type. Returns true unless it is null. After an error,
@@ -111,30 +108,12 @@ fn text<'a>(
 
 /// The exact text of a number; for a double, the shortest one.
 fn number<'a>(reader: &mut Reader<'a>, node: &Node<'a>) -> Option<String> {
-    if let Node::Int(whole) = node {
-        return Some(whole.to_string());
-    }
-    if let Node::Decimal { unscaled, scale } = node {
-        return Some(Decimal::from_parts(*unscaled, i16::from(*scale)).to_string());
-    }
-    if let Some(number) = floating(node) {
-        // NaN and infinities have no decimal form.
-        return Decimal::parse(&format!("{number:e}")).map(|number| number.to_string());
-    }
-    let Node::Object(members) = node else { return None };
+    let Node::Object(members) = node else { return exact(node).map(|number| number.to_string()) };
     if members.count != 1 || reader.name(members, 0).ok()? != tags::NUMBER {
         return None;
     }
     let Node::String(text) = reader.member(members, 0).ok()?.node else { return None };
     Some(text.to_owned())
-}
-
-fn floating(node: &Node<'_>) -> Option<f64> {
-    if let Node::Float(number) = node {
-        return Some(f64::from(*number));
-    }
-    let Node::Double(number) = node else { return None };
-    Some(*number)
 }
 
 fn whole<'a>(reader: &mut Reader<'a>, node: &Node<'a>) -> Result<i64, &'static str> {

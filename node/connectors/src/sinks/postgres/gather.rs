@@ -1,20 +1,18 @@
 //! Collects the changes of one transaction, and encodes them as rows.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tidegate_proto::DocumentError;
-use tidegate_proto::v1::{Change, ChangeBatch, Operation};
+use tidegate_proto::v1::{Change, Operation};
 
 use super::config::Mode;
-use super::encode::{Encoder, OpenedBatch, Row, corrupt};
-use super::infer::{Columns, Fields, Search};
+use super::encode::{Encoder, OpenedBatch, Row};
+use super::infer::{Columns, Fields};
 use super::layout::Layout;
 use super::names;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::sinks::{Extent, SinkBatch, SinkShard};
 
 /// The batches of a transaction that is being filled. Cheap to clone.
@@ -98,11 +96,18 @@ impl PendingBatches {
         columns: &Columns,
     ) -> Result<BTreeMap<String, Fields>> {
         let mut found = BTreeMap::new();
+        let mut schemas = BTreeMap::new();
         for batch in &self.batches {
-            for (table, search) in searches_of(&batch.batch, naming, columns)? {
-                let fields = found.entry(table).or_default();
-                search.finish(columns.fields_max(), fields).map_err(invalid)?;
+            let changes = batch.batch.changes.iter();
+            let documents = changes.filter(|it| !it.document.is_empty() && !is_mark(it));
+            for index in documents.map(|change| change.collection).collect::<BTreeSet<_>>() {
+                let collection = batch.schema(index)?;
+                schemas.insert(&collection.schema.collection, collection);
             }
+        }
+        for (name, collection) in schemas {
+            let table = naming.table(name);
+            columns.find(&table, collection, found.entry(table.clone()).or_default());
         }
         found.retain(|table, fields| !columns.has_examined(table) || !fields.is_empty());
         Ok(found)
@@ -134,36 +139,9 @@ impl PendingBatches {
     }
 }
 
-/// Searches the documents of a batch, grouped by table and dictionary.
-fn searches_of<'a>(
-    batch: &'a ChangeBatch,
-    naming: &TableNaming,
-    columns: &Columns,
-) -> Result<Vec<(String, Search<'a>)>> {
-    let mut searches: HashMap<_, (String, Search<'a>)> = HashMap::new();
-    let documents = |change: &&Change| !change.document.is_empty() && !is_mark(change);
-    for change in batch.changes.iter().filter(documents) {
-        let (_, search) = match searches.entry((change.collection, change.dictionary)) {
-            Entry::Occupied(search) => search.into_mut(),
-            Entry::Vacant(free) => {
-                let table = naming.table(batch.collection(change)?);
-                let dictionary = batch.dictionary(change.dictionary)?;
-                let search = Search::new(columns, &table, dictionary).map_err(invalid)?;
-                free.insert((table, search))
-            }
-        };
-        search.add(&change.document).map_err(invalid)?;
-    }
-    Ok(searches.into_values().collect())
-}
-
 /// Whether the change is a gap's mark, which has no key.
 fn is_mark(change: &Change) -> bool {
     change.operation() == Operation::Gap
-}
-
-fn invalid(error: DocumentError) -> Error {
-    corrupt("a document").because(error)
 }
 
 /// Assigns changes to tables.

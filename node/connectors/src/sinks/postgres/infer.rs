@@ -1,4 +1,4 @@
-//! Infers columns: decides which fields get one, and of which type.
+//! Decides which fields of a collection's schema get a column, and of which type.
 //!
 //! The table itself is the record: the comment of an inferred column names its field, so all
 //! writers fill the same columns from the same fields. A column is never changed. Values that do
@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use tidegate_proto::DocumentError;
-use tidegate_proto::document::{Dictionary, Node, Reader, tags};
+use tidegate_proto::v1::{FieldType, ValueKind};
 
 use super::config::{Column, ColumnType, PostgresConfig, refuse};
 use super::layout::{Cell, Layout};
 use super::names;
 use crate::error::Result;
+use crate::schema::{self, Collection};
 use crate::sinks::SinkShard;
 
 /// The beginning of an inferred column's comment. The field's name follows as JSON.
@@ -89,12 +89,6 @@ impl Columns {
         self.max
     }
 
-    /// The most fields to track while searching: those with columns, as many new ones, and one more
-    /// to detect an excess.
-    pub(super) fn fields_max(&self) -> usize {
-        2 * self.max + 1
-    }
-
     /// The layout of a table's rows.
     pub(super) fn layout(&self, table: &str) -> &Arc<Layout> {
         self.tables.get(table).map_or(&self.base, |state| &state.layout)
@@ -114,6 +108,24 @@ impl Columns {
     fn is_undecided(&self, table: &str, field: &str) -> bool {
         let decided = |state: &TableColumns| state.full || state.decided.contains(field);
         !self.declared.contains(field) && !self.tables.get(table).is_some_and(decided)
+    }
+
+    /// Adds the fields of `collection` to `fields` about which nothing was decided for `table` yet.
+    /// Columns of the export's contract count if they are whole fields.
+    pub(super) fn find(&self, table: &str, collection: &Collection, fields: &mut Fields) {
+        for column in collection.columns() {
+            let [name] = &column.path[..] else { continue };
+            let kind = match column.field {
+                Some(index) => {
+                    collection.schema.fields[index].value_types().map(holding).reduce(joined)
+                }
+                None => Some(declared(column.kind)),
+            };
+            if let Some(kind) = kind.filter(|_| self.is_undecided(table, name)) {
+                let known = fields.entry(name.clone()).or_insert(kind);
+                *known = joined(*known, kind);
+            }
+        }
     }
 
     /// Decides which columns `fields` get in a table with the columns `existing`.
@@ -180,82 +192,32 @@ pub(super) fn comment(field: &str) -> String {
     format!("{COMMENT_PREFIX}{}", serde_json::Value::from(field))
 }
 
-/// Searches documents of one table that share a dictionary for fields without columns.
-pub(super) struct Search<'a> {
-    dictionary: Dictionary<'a>,
-    /// For each name, whether it is wanted, and the type of its values.
-    names: Vec<(bool, Option<ColumnType>)>,
-}
-
-impl<'a> Search<'a> {
-    /// Creates a search in documents with this dictionary.
-    pub(super) fn new(
-        columns: &Columns,
-        table: &str,
-        dictionary: &'a [u8],
-    ) -> Result<Self, DocumentError> {
-        let dictionary = Dictionary::parse(dictionary)?;
-        let wanted = |id| Ok((columns.is_undecided(table, dictionary.name(id)?), None));
-        let names = (0..dictionary.count).map(wanted).collect::<Result<_, DocumentError>>()?;
-        Ok(Self { dictionary, names })
-    }
-
-    /// Examines a document.
-    pub(super) fn add(&mut self, document: &'a [u8]) -> Result<(), DocumentError> {
-        if self.names.iter().all(|(wanted, _)| !wanted) {
-            return Ok(());
+fn holding(seen: &FieldType) -> ColumnType {
+    match seen.kind() {
+        ValueKind::Boolean => ColumnType::Boolean,
+        ValueKind::Integer => ColumnType::Bigint,
+        ValueKind::Decimal | ValueKind::LargeNumber => ColumnType::Numeric,
+        ValueKind::Double => ColumnType::Double,
+        ValueKind::Text => ColumnType::Text,
+        ValueKind::Binary => ColumnType::Bytea,
+        ValueKind::Timestamp => ColumnType::Timestamptz,
+        ValueKind::Array | ValueKind::Object | ValueKind::Null | ValueKind::Unspecified => {
+            ColumnType::Jsonb
         }
-        let (mut reader, node) = Reader::open(self.dictionary, document)?;
-        let Node::Object(members) = node else { return Ok(()) };
-        for index in 0..members.count {
-            let id = reader.id(&members, index)?;
-            let Some((true, seen)) = self.names.get_mut(id) else { continue };
-            let node = reader.member(&members, index)?.node;
-            // Such an object represents a number or a set.
-            if members.count == 1 && self.dictionary.name(id)?.starts_with('$') {
-                continue;
-            }
-            if let Some(kind) = kind_of(&mut reader, &node)? {
-                *seen = Some(seen.map_or(kind, |seen| joined(seen, kind)));
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds the fields that were seen to `fields`, up to `max` in total.
-    pub(super) fn finish(self, max: usize, fields: &mut Fields) -> Result<(), DocumentError> {
-        for (id, (_, seen)) in self.names.iter().enumerate() {
-            let Some(kind) = *seen else { continue };
-            let name = self.dictionary.name(id)?;
-            if let Some(present) = fields.get_mut(name) {
-                *present = joined(*present, kind);
-            } else if fields.len() < max {
-                fields.insert(name.to_owned(), kind);
-            }
-        }
-        Ok(())
     }
 }
 
-/// The column type for a value; `None` for a null, which fits any type.
-fn kind_of<'a>(
-    reader: &mut Reader<'a>,
-    node: &Node<'a>,
-) -> Result<Option<ColumnType>, DocumentError> {
-    Ok(Some(match node {
-        Node::Null => return Ok(None),
-        Node::Bool(_) => ColumnType::Boolean,
-        Node::Int(_) => ColumnType::Bigint,
-        Node::Decimal { .. } => ColumnType::Numeric,
-        Node::Float(_) | Node::Double(_) => ColumnType::Double,
-        Node::String(_) => ColumnType::Text,
-        Node::Binary(_) => ColumnType::Bytea,
-        Node::TimestampMicros(_) => ColumnType::Timestamptz,
-        Node::Object(members) if members.count == 1 && reader.name(members, 0)? == tags::NUMBER => {
-            ColumnType::Numeric
-        }
-        Node::Array(_) | Node::Object(_) => ColumnType::Jsonb,
-    }))
+fn declared(kind: schema::ColumnType) -> ColumnType {
+    match kind {
+        schema::ColumnType::Boolean => ColumnType::Boolean,
+        schema::ColumnType::Bigint => ColumnType::Bigint,
+        schema::ColumnType::Decimal { .. } => ColumnType::Numeric,
+        schema::ColumnType::Double => ColumnType::Double,
+        schema::ColumnType::Text | schema::ColumnType::Date => ColumnType::Text,
+        schema::ColumnType::Binary => ColumnType::Bytea,
+        schema::ColumnType::Timestamp => ColumnType::Timestamptz,
+        schema::ColumnType::Json => ColumnType::Jsonb,
+    }
 }
 
 /// A type that holds the values of both.
@@ -271,10 +233,9 @@ fn joined(one: ColumnType, other: ColumnType) -> ColumnType {
 
 #[cfg(test)]
 mod tests {
-    use tidegate_proto::document;
-
     use super::*;
     use crate::kit::parse;
+    use crate::schema::tests::learned;
     use crate::sinks::contract::shard;
 
     fn columns(settings: &str) -> Columns {
@@ -286,13 +247,7 @@ mod tests {
 
     fn found(columns: &Columns, documents: &[&str]) -> Fields {
         let mut fields = Fields::new();
-        for json in documents {
-            let value = document::parse_json(json.as_bytes()).unwrap();
-            let encoded = document::encode(&value).unwrap();
-            let mut search = Search::new(columns, "items", &encoded.dictionary).unwrap();
-            search.add(&encoded.value).unwrap();
-            search.finish(columns.fields_max(), &mut fields).unwrap();
-        }
+        columns.find("items", &learned("", documents), &mut fields);
         fields
     }
 

@@ -31,7 +31,6 @@ mod pooler;
 mod rights;
 mod staging;
 mod tables;
-mod time;
 mod tls;
 mod write;
 
@@ -112,6 +111,10 @@ impl Sink for PostgresSink {
             collections: if naming.is_by_collection() { TABLES_MAX } else { usize::MAX },
             delay: Duration::from_millis(config.delay_ms),
         }
+    }
+
+    fn needs_schemas(&self) -> bool {
+        self.0.committer.config.columns_inferred() > 0
     }
 
     fn unit(&self) -> Box<dyn Unit> {

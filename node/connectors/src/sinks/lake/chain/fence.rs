@@ -7,18 +7,24 @@ use bytes::Bytes;
 use super::{Chain, Link, hash_of};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sinks::SinkShard;
-use crate::sinks::lake::client::{CreateOutcome, Store};
+use crate::sinks::lake::config::DocumentForm;
 use crate::sinks::lake::manifest::{FORMAT, Kind, Manifest};
 use crate::sinks::lake::{export_owner, names};
+use crate::sinks::store::{CreateOutcome, Store};
 
 /// How often to retry a fence whose place an earlier owner has taken.
 const FENCE_TRIES_MAX: u32 = 16;
+
 impl Chain {
     /// Finds the end and fences lower epochs. May be repeated after any error: an existing fence is
     /// not added again.
-    pub(in crate::sinks::lake) async fn open(store: Store, shard: SinkShard) -> Result<Self> {
-        let claimed = export_owner::is_claimed(&store, &shard).await?;
-        let mut chain = Self { store, shard, tail: None, claimed };
+    pub(in crate::sinks::lake) async fn open(
+        store: Store,
+        shard: SinkShard,
+        documents: DocumentForm,
+    ) -> Result<Self> {
+        let claimed = export_owner::is_claimed(&store, &shard, documents).await?;
+        let mut chain = Self { store, shard, tail: None, claimed, documents };
         if let Some(number) = chain.find_end().await? {
             chain.tail = Some(chain.read(number).await?);
         }

@@ -1,27 +1,14 @@
-//! Tests of the lake in a bucket, against moto's S3 server, which `deploy/install-deps.sh` installs
-//! below the home folder.
+//! Tests of the lake in a bucket.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use tidegate_transport::Files;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 use super::*;
 use crate::kit::tls::test_server::{Certificates, TlsServer};
-use crate::ports::free_port;
-
-/// How often to try to reach a starting server, and the time in between.
-const TRIES_MAX: u32 = 150;
-const WAIT: Duration = Duration::from_millis(100);
-
-struct Moto {
-    address: SocketAddr,
-    _server: Child,
-}
+use crate::sinks::store::test_server::Moto;
 
 /// A separate prefix in the bucket `lake`.
 struct Prefix {
@@ -30,40 +17,6 @@ struct Prefix {
 }
 
 impl Moto {
-    /// Starts a server and creates the bucket.
-    async fn start() -> Self {
-        Self::run(include_str!("../../../../../../tests/src/moto.py")).await
-    }
-
-    /// Like [`start`](Self::start), but first runs some Python, which changes moto's behavior.
-    async fn start_after(prelude: &str) -> Self {
-        Self::run(&format!("{prelude}\nfrom moto.server import main\nmain()")).await
-    }
-
-    async fn run(program: &str) -> Self {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let port = address.port().to_string();
-        let server = Command::new(python())
-            .args(["-c", program, "-p", &port])
-            .stdout(std::process::Stdio::null())
-            .stderr(std::process::Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        for _ in 0..TRIES_MAX {
-            if let Ok(mut stream) = TcpStream::connect(address).await {
-                let request = "PUT /lake HTTP/1.0\r\nHost: s3\r\nContent-Length: 0\r\n\r\n";
-                stream.write_all(request.as_bytes()).await.unwrap();
-                let mut answer = String::new();
-                stream.read_to_string(&mut answer).await.unwrap();
-                assert!(answer.contains(" 200 "), "{answer}");
-                return Self { address, _server: server };
-            }
-            tokio::time::sleep(WAIT).await;
-        }
-        panic!("moto does not start; run deploy/install-deps.sh");
-    }
-
     fn config(&self, path: &str) -> LakeConfig {
         config(self.address, path)
     }
@@ -93,7 +46,7 @@ impl Target for Prefix {
     }
 
     async fn read(&self, shard: &SinkShard) -> Vec<u64> {
-        let store = Store::open(&self.config()).unwrap();
+        let store = Store::open(&self.config().address()).unwrap();
         let mut found = Vec::new();
         for number in 1.. {
             let path = names::manifest(shard, number);

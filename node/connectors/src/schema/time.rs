@@ -5,19 +5,19 @@
 //! a point or comma, without seconds, and without separators. `UTC` and `GMT` mean `Z`. The name of
 //! a zone in brackets is ignored, as the offset precedes it.
 
-use super::convert::{RANGE, TYPE, ZONE};
+use super::value::{RANGE, TYPE, ZONE};
 
 const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
-/// Decimals of a second that PostgreSQL stores.
+/// Decimals of a second that are kept.
 const PLACES: usize = 6;
 /// Days in 400 years, and from 0000-03-01 to 1970-01-01.
 const ERA_DAYS: i64 = 146_097;
 const EPOCH_DAYS: i64 = 719_468;
 
 /// Microseconds since 1970, rounded, or the reason why `text` has none.
-pub(super) fn parse(text: &str) -> Result<i64, &'static str> {
+pub(crate) fn parse(text: &str) -> Result<i64, &'static str> {
     let mut rest = Rest(text.trim_ascii().as_bytes());
     let days = date(&mut rest).ok_or(TYPE)?;
     if rest.0.is_empty() {
@@ -35,6 +35,12 @@ pub(super) fn parse(text: &str) -> Result<i64, &'static str> {
     let seconds = days.checked_mul(DAY).and_then(|days| days.checked_add(seconds - offset));
     let whole = seconds.and_then(|seconds| seconds.checked_mul(1_000_000));
     whole.and_then(|whole| whole.checked_add(micros)).ok_or(RANGE)
+}
+
+/// Days since 1970, if `text` is a date and nothing else.
+pub(super) fn parse_date(text: &str) -> Option<i64> {
+    let mut rest = Rest(text.trim_ascii().as_bytes());
+    date(&mut rest).filter(|_| rest.0.is_empty())
 }
 
 /// The remaining text.

@@ -1,4 +1,11 @@
-//! A client for the object store, which classifies its errors.
+//! A client for a folder or a bucket, which classifies its errors.
+
+mod address;
+mod buckets;
+mod check;
+mod credentials;
+#[cfg(test)]
+pub(super) mod test_server;
 
 use std::error::Error as StdError;
 use std::io;
@@ -12,21 +19,23 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ListResult, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions};
 
-use super::buckets;
-use super::config::{DocumentForm, LakeConfig, Location};
+#[cfg(test)]
+pub(super) use self::address::Service;
+pub(super) use self::address::{Address, Location};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{explain_io, tls};
 
 /// Number of requests that race to create one file.
 const RACING_REQUESTS: usize = 4;
 
-/// The store that contains a lake. Paths are relative to the lake's root.
+/// Paths are relative to the sink's `path`.
 #[derive(Clone, Debug)]
 pub(super) struct Store {
     objects: Arc<dyn ObjectStore>,
     root: Path,
     remote: bool,
-    documents: DocumentForm,
+    /// What errors call it.
+    name: &'static str,
 }
 
 /// The outcome of creating a file that must not exist yet.
@@ -40,42 +49,36 @@ pub(super) enum CreateOutcome {
 
 impl Store {
     /// Opens the store. Creates the folder on a local disk; does not contact a bucket yet.
-    pub(super) fn open(config: &LakeConfig) -> Result<Self> {
-        let documents = config.documents;
-        match config.location()? {
+    pub(super) fn open(address: &Address<'_>) -> Result<Self> {
+        let name = address.name;
+        match address.location()? {
             Location::Folder(folder) => {
                 std::fs::create_dir_all(&folder).map_err(|error| {
                     let (kind, advice) = explain_io(error.kind());
-                    let what =
-                        format!("create the folder {} of the lake{advice}", folder.display());
+                    let what = format!("create the folder {} of {name}{advice}", folder.display());
                     Error::new(kind, what).because(error)
                 })?;
                 let local = LocalFileSystem::new_with_prefix(&folder)
-                    .map_err(|error| explain("open the folder of the lake", error))?;
+                    .map_err(|error| explain(&format!("open the folder of {name}"), error))?;
                 // Files and folders are synced before a write returns.
                 let objects = Arc::new(local.with_fsync(true));
-                Ok(Self { objects, root: Path::default(), remote: false, documents })
+                Ok(Self { objects, root: Path::default(), remote: false, name })
             }
             Location::Bucket { service, bucket, prefix } => {
                 let root = Path::parse(&prefix).map_err(|error| {
-                    Error::new(ErrorKind::Config, "parse the prefix in `path` of the lake")
+                    Error::new(ErrorKind::Config, format!("parse the prefix in `path` of {name}"))
                         .because(error)
                 })?;
-                let objects = buckets::connect(config, &service, &bucket)?;
-                Ok(Self { objects, root, remote: true, documents })
+                let objects = buckets::connect(address, &service, &bucket)?;
+                Ok(Self { objects, root, remote: true, name })
             }
         }
-    }
-
-    /// The configured form of documents in its files.
-    pub(super) fn documents(&self) -> DocumentForm {
-        self.documents
     }
 
     /// Writes a file, replacing any existing one. It is durable when the call returns.
     pub(super) async fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
         let done = self.objects.put(&self.full(path)?, bytes.into()).await;
-        done.map(drop).map_err(|error| explain("write a data file to the lake", error))
+        done.map(drop).map_err(|error| self.explain("write a file to", error))
     }
 
     /// Creates a file unless it exists. It is durable when the call returns. Errors are `Unknown`
@@ -87,9 +90,9 @@ impl Store {
             Err(object_store::Error::AlreadyExists { .. }) => Ok(CreateOutcome::Existed),
             Err(error) => {
                 let sent = self.remote && cause_of(&error) == Cause::Other;
-                let error = explain("write a manifest to the lake", error);
+                let error = self.explain("create a file in", error);
                 let is_unknown = sent && error.kind() == ErrorKind::Unavailable;
-                Err(if is_unknown { unknown(error) } else { error })
+                Err(if is_unknown { self.unknown(error) } else { error })
             }
         }
     }
@@ -126,12 +129,26 @@ impl Store {
         match read.await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(explain("read a manifest of the lake", error)),
+            Err(error) => Err(self.explain("read a file of", error)),
+        }
+    }
+
+    /// Reads parts of a file; `None` if it does not exist.
+    #[cfg(feature = "delta")]
+    pub(super) async fn get_ranges(
+        &self,
+        path: &str,
+        ranges: &[std::ops::Range<u64>],
+    ) -> Result<Option<Vec<Bytes>>> {
+        match self.objects.get_ranges(&self.full(path)?, ranges).await {
+            Ok(parts) => Ok(Some(parts)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.explain("read a file of", error)),
         }
     }
 
     /// Sends one request to a bucket. A folder is written to, as a disk that hangs may still be read.
-    pub(super) async fn probe(&self) -> Result<()> {
+    async fn probe(&self) -> Result<()> {
         const FILE: &str = ".tidegate-probe";
         if self.remote {
             return self.exists(FILE).await.map(drop);
@@ -145,7 +162,7 @@ impl Store {
         match self.objects.head(&self.full(path)?).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(explain("check for a manifest in the lake", error)),
+            Err(error) => Err(self.explain("check for a file in", error)),
         }
     }
 
@@ -160,7 +177,7 @@ impl Store {
         let mut listed = self.objects.list_with_offset(Some(&folder), &offset).take(limit);
         let mut found = Vec::new();
         while let Some(entry) = listed.next().await {
-            found.push(entry.map_err(|error| explain("list files of the lake", error))?);
+            found.push(entry.map_err(|error| self.explain("list files of", error))?);
         }
         Ok(found)
     }
@@ -169,7 +186,7 @@ impl Store {
     pub(super) async fn folders(&self, folder: &str) -> Result<Vec<String>> {
         let listed = self.objects.list_with_delimiter(Some(&self.full(folder)?)).await;
         let ListResult { common_prefixes, .. } =
-            listed.map_err(|error| explain("list folders of the lake", error))?;
+            listed.map_err(|error| self.explain("list folders of", error))?;
         Ok(common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
@@ -177,13 +194,22 @@ impl Store {
     pub(super) async fn delete(&self, path: &str) -> Result<()> {
         match self.objects.delete(&self.full(path)?).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(explain("delete a file of the lake", error)),
+            Err(error) => Err(self.explain("delete a file of", error)),
         }
+    }
+
+    fn explain(&self, doing: &str, error: object_store::Error) -> Error {
+        explain(&format!("{doing} {}", self.name), error)
+    }
+
+    fn unknown(&self, error: Error) -> Error {
+        let what = format!("it is unknown whether the file was created in {}", self.name);
+        Error::new(ErrorKind::Unknown, what).because(error)
     }
 
     fn full(&self, path: &str) -> Result<Path> {
         let path = Path::parse(path).map_err(|error| {
-            Error::new(ErrorKind::Config, "build a path in the lake").because(error)
+            Error::new(ErrorKind::Config, format!("build a path in {}", self.name)).because(error)
         })?;
         Ok(self.root.parts().chain(path.parts()).collect())
     }
@@ -213,7 +239,7 @@ fn cause_of(error: &object_store::Error) -> Cause {
 }
 
 /// Advice for a store that lacks a feature.
-const LACKS: &str = ": the store lacks what a lake needs, such as conditional writes \
+const LACKS: &str = ": the store lacks what this sink needs, such as conditional writes \
                      (`If-None-Match: *`); use another";
 
 /// Maps all errors of the object store.
@@ -272,8 +298,4 @@ fn code_of(error: &object_store::Error) -> Option<String> {
     let plain =
         !code.is_empty() && code.len() < 64 && code.bytes().all(|b| b.is_ascii_alphanumeric());
     plain.then(|| code.to_owned())
-}
-
-fn unknown(error: Error) -> Error {
-    Error::new(ErrorKind::Unknown, "it is unknown whether the lake has the manifest").because(error)
 }

@@ -8,7 +8,7 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
 
-use super::config::{LakeConfig, SECTION, Service, refuse};
+use super::address::{Address, Service};
 use super::credentials::AwsCredentials;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::tls;
@@ -20,48 +20,48 @@ const RETRIES_MAX: usize = 3;
 
 /// Creates a client for the bucket. Sends nothing yet.
 pub(super) fn connect(
-    config: &LakeConfig,
+    address: &Address<'_>,
     service: &Service,
     bucket: &str,
 ) -> Result<Arc<dyn ObjectStore>> {
     match service {
-        Service::S3 => s3(config, bucket),
-        Service::Google => google(config, bucket),
-        Service::Azure { account } => azure(config, account, bucket),
+        Service::S3 => s3(address, bucket),
+        Service::Google => google(address, bucket),
+        Service::Azure { account } => azure(address, account, bucket),
     }
 }
 
-fn s3(config: &LakeConfig, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
+fn s3(address: &Address<'_>, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
-        .with_region(&config.region)
-        .with_client_options(options(config)?)
+        .with_region(address.region)
+        .with_client_options(options(address)?)
         .with_retry(retries());
-    if let Some(endpoint) = &config.endpoint {
+    if let Some(endpoint) = address.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    builder = match config.credentials()? {
+    builder = match address.credentials()? {
         Some((access, secret)) => builder.with_access_key_id(access).with_secret_access_key(secret),
-        None => builder.with_credentials(Arc::new(AwsCredentials::new(&config.region))),
+        None => builder.with_credentials(Arc::new(AwsCredentials::new(address.region))),
     };
     let client = builder.build().map_err(|error| unusable("S3").because(error))?;
     Ok(Arc::new(client))
 }
 
-fn google(config: &LakeConfig, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
-    let secret = config.secret()?;
+fn google(address: &Address<'_>, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
+    let secret = address.secret()?;
     let has_key = secret.is_some();
     // The environment may refer to a key file, and two keys are an error.
     let mut builder = match secret {
         Some(key) => GoogleCloudStorageBuilder::new().with_service_account_key(key),
         None => GoogleCloudStorageBuilder::from_env(),
     };
-    if let Some(endpoint) = &config.endpoint {
+    if let Some(endpoint) = address.endpoint {
         builder = builder.with_base_url(endpoint);
     }
     let builder = builder
         .with_bucket_name(bucket)
-        .with_client_options(options(config)?)
+        .with_client_options(options(address)?)
         .with_retry(retries());
     let client = builder.build().map_err(|error| match has_key {
         // Omit the cause, as it may quote the key.
@@ -71,20 +71,20 @@ fn google(config: &LakeConfig, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(client))
 }
 
-fn azure(config: &LakeConfig, account: &str, container: &str) -> Result<Arc<dyn ObjectStore>> {
-    let secret = config.secret()?;
+fn azure(address: &Address<'_>, account: &str, container: &str) -> Result<Arc<dyn ObjectStore>> {
+    let secret = address.secret()?;
     let has_key = secret.is_some();
     let mut builder = match secret {
         Some(key) => MicrosoftAzureBuilder::new().with_access_key(key),
         None => MicrosoftAzureBuilder::from_env(),
     };
-    if let Some(endpoint) = &config.endpoint {
-        builder = builder.with_endpoint(endpoint.clone());
+    if let Some(endpoint) = address.endpoint {
+        builder = builder.with_endpoint(endpoint.to_owned());
     }
     let builder = builder
         .with_account(account)
         .with_container_name(container)
-        .with_client_options(options(config)?)
+        .with_client_options(options(address)?)
         .with_retry(retries());
     let client = builder.build().map_err(|error| match has_key {
         true => unusable("Azure; `secret-key` must be a key of the storage account"),
@@ -93,15 +93,16 @@ fn azure(config: &LakeConfig, account: &str, container: &str) -> Result<Arc<dyn 
     Ok(Arc::new(client))
 }
 
-fn options(config: &LakeConfig) -> Result<ClientOptions> {
+fn options(address: &Address<'_>) -> Result<ClientOptions> {
     let options = ClientOptions::new()
         .with_timeout(Duration::from_secs(REQUEST_SECONDS_MAX))
-        .with_allow_http(config.allow_http);
-    let Some(ca_file) = &config.ca_file else { return Ok(options) };
-    let authorities = tls::authorities(ca_file, SECTION)?;
+        .with_allow_http(address.allow_http);
+    let Some(ca_file) = address.ca_file else { return Ok(options) };
+    let authorities = tls::authorities(ca_file, &address.section())?;
     let authorities = Certificate::from_pem_bundle(authorities.as_bytes());
-    let authorities = authorities
-        .map_err(|error| refuse("ca-file has a certificate that is not usable").because(error))?;
+    let authorities = authorities.map_err(|error| {
+        address.refuse("ca-file has a certificate that is not usable").because(error)
+    })?;
     Ok(authorities.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
@@ -114,24 +115,25 @@ fn retries() -> RetryConfig {
 }
 
 fn unusable(service: &str) -> Error {
-    Error::new(ErrorKind::Config, format!("set up the lake's connection to {service}"))
+    Error::new(ErrorKind::Config, format!("set up the connection to {service}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::config::Location;
     use super::*;
     use crate::kit::parse;
+    use crate::sinks::LakeConfig;
+    use crate::sinks::store::Location;
 
     fn connected(mut table: toml::Table, path: &str) -> Result<String> {
         // The binary does the same on startup. Repeating it is refused, which does no harm.
         drop(rustls::crypto::ring::default_provider().install_default());
         table.insert("path".to_owned(), path.into());
         let config: LakeConfig = parse("[[sink]]", table)?;
-        let Location::Bucket { service, bucket, .. } = config.location()? else {
+        let Location::Bucket { service, bucket, .. } = config.address().location()? else {
             panic!("{path} is not a bucket")
         };
-        connect(&config, &service, &bucket).map(|store| store.to_string())
+        connect(&config.address(), &service, &bucket).map(|store| store.to_string())
     }
 
     /// Sends nothing, and looks for no credentials: they are in the table.

@@ -1,0 +1,172 @@
+//! Delta tables in a folder or a bucket, one for each collection, with exactly-once delivery
+//! (adr/0020).
+//!
+//! A [`unit`](mod@unit) turns changes into [`rows`] of a data [`file`](mod@file), with the [`columns`] of each table.
+//! The shard's [`writer`] commits it to the [`journal`], and then to each table's [`log`]. For one row
+//! per key, it first has the old rows [`replace`]d: the [`index`] finds them, and [`vectors`] mark
+//! them. A [`keeper`] publishes new tables, has files [`compact`]ed, and runs the [`vacuum`]. The
+//! [`owner`] file keeps other exports out.
+//!
+//! Memory: the batches or the files of up to three units, the files that are being merged, and for
+//! one row per key, 16 bytes for each row of the shard.
+
+mod columns;
+mod compact;
+mod config;
+mod file;
+mod index;
+mod journal;
+mod keeper;
+mod log;
+mod names;
+mod owner;
+mod replace;
+mod rows;
+mod table;
+mod unit;
+mod vacuum;
+mod values;
+mod vectors;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_proto::v1::{Check, Table};
+use tonic::async_trait;
+
+use self::config::DeltaConfig;
+use self::table::Tables;
+use self::unit::DeltaUnit;
+pub use self::vacuum::clean_table;
+use self::writer::Writer;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kit::{OwnedTask, parse};
+use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
+use crate::sinks::store::{Location, Store};
+use crate::sinks::{Limits, Opened, Sink, SinkShard, Surroundings, Unit};
+
+/// What errors call the target.
+const SYSTEM: &str = "the tables";
+/// The most collections per unit: each needs a file and a commit.
+const COLLECTIONS_MAX: usize = 256;
+/// The most requests of one kind that a writer sends at the same time.
+const REQUESTS_MAX: usize = 8;
+
+inventory::submit!(SinkKind {
+    name: "delta",
+    location_settings: &["path", "endpoint"],
+    read: |section, table| {
+        let config: DeltaConfig = parse(section, table)?;
+        config.validate()?;
+        Ok(SinkConfig::Other(Arc::new(Delta::new(config))))
+    },
+});
+
+/// One `[[sink]]` table. The shards on a node share it, and so what they know of each table.
+#[derive(Debug)]
+struct Delta {
+    config: Arc<DeltaConfig>,
+    tables: Arc<Tables>,
+}
+
+impl Delta {
+    fn new(config: DeltaConfig) -> Self {
+        Self { config: Arc::new(config), tables: Arc::default() }
+    }
+
+    fn store(&self) -> Result<Store> {
+        Store::open(&self.config.address())
+    }
+}
+
+#[async_trait]
+impl SinkSettings for Delta {
+    async fn open(&self, shard: &SinkShard) -> Result<Opened> {
+        self.open_in(shard, Surroundings::default()).await
+    }
+
+    async fn open_in(&self, shard: &SinkShard, around: Surroundings) -> Result<Opened> {
+        let (writer, committed) = Writer::open(self, shard.clone(), around).await?;
+        let keeper = OwnedTask::spawn(keeper::run(Arc::clone(&writer)));
+        Ok(Opened { sink: Box::new(DeltaSink { writer, _keeper: keeper }), committed })
+    }
+
+    async fn admits(&self, shards: &[SinkShard]) -> Result<()> {
+        let Some(shard) = shards.first() else { return Ok(()) };
+        owner::is_claimed(&self.store()?, shard, self.config.shape).await.map(drop)
+    }
+
+    async fn check(&self) -> Vec<Check> {
+        vec![self.config.address().check().await]
+    }
+
+    async fn answers(&self) -> bool {
+        self.config.address().answers().await
+    }
+
+    fn shared_folder(&self) -> Option<PathBuf> {
+        let Ok(Location::Folder(folder)) = self.config.address().location() else { return None };
+        Some(folder)
+    }
+
+    async fn tables(&self, export: &str) -> Result<Vec<Table>> {
+        let store = self.store()?;
+        let mut folders = store.folders(&names::export(export)).await?;
+        folders.retain(|name| names::is_table(name));
+        folders.sort();
+        let mut tables = Vec::new();
+        for name in folders {
+            let paths = names::Paths::new(export, &name);
+            tables.push(Table {
+                sink: String::new(),
+                location: format!("{}/{}", self.config.path.trim_end_matches('/'), paths.folder),
+                published: log::is_published(&store, &paths).await?,
+                deletion_vectors: self.config.uses_vectors(),
+                name,
+            });
+        }
+        Ok(tables)
+    }
+}
+
+/// The tables, open for one shard.
+struct DeltaSink {
+    writer: Arc<Writer>,
+    _keeper: OwnedTask<()>,
+}
+
+impl Sink for DeltaSink {
+    fn limits(&self) -> Limits {
+        let config = &self.writer.config;
+        Limits {
+            bytes: config.batch_bytes,
+            collections: COLLECTIONS_MAX,
+            delay: Duration::from_millis(config.delay_ms),
+            ..Limits::default()
+        }
+    }
+
+    fn needs_schemas(&self) -> bool {
+        true
+    }
+
+    fn unit(&self) -> Box<dyn Unit> {
+        Box::new(DeltaUnit::new(Arc::clone(&self.writer)))
+    }
+}
+
+/// The error for a file that is missing or does not decode.
+fn damaged(path: &str, why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::new(ErrorKind::Corrupt, format!("{path} in {SYSTEM} is damaged; restore it"))
+        .because(why)
+}
+
+/// The error for a commit that has lost too many races.
+fn contended(what: &str) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("others keep writing to {what} first"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,94 @@
+//! What a sink learns about the other shards of its export.
+
+use std::sync::Arc;
+
+use tidegate_connectors::sinks::{SnapshotWatch, Surroundings};
+use tidegate_proto::v1::{Checkpoint, Shard, ShardId, SnapshotState};
+use tidegate_raft_store::State;
+
+use crate::cluster::Control;
+
+pub(super) fn surroundings(control: &Control, id: ShardId, sink: &str) -> Surroundings {
+    let watch = Watch { control: control.clone(), export_id: id.export_id, sink: sink.to_owned() };
+    let ancestors = control.read(|state| ancestors(state, id));
+    Surroundings { ancestors, snapshot: Some(Arc::new(watch)) }
+}
+
+fn ancestors(state: &State, id: ShardId) -> Vec<String> {
+    let parents = |shard: &Shard| shard.spec.iter().flat_map(|it| it.parents.clone()).collect();
+    let mut waiting: Vec<String> = state.shard(id).map(parents).unwrap_or_default();
+    let mut all = Vec::new();
+    while let Some(name) = waiting.pop() {
+        if !all.contains(&name) {
+            let parent = state.shards_of(id.export_id).find(|shard| shard.name() == name);
+            waiting.extend(parent.map(parents).unwrap_or_default());
+            all.push(name);
+        }
+    }
+    all
+}
+
+#[derive(Debug)]
+struct Watch {
+    control: Control,
+    export_id: u64,
+    sink: String,
+}
+
+impl SnapshotWatch for Watch {
+    fn is_delivered(&self) -> bool {
+        self.control
+            .read(|state| state.shards_of(self.export_id).all(|it| has_rows(it, &self.sink)))
+    }
+}
+
+/// Whether `sink` has all rows of the shard's latest snapshot.
+fn has_rows(shard: &Shard, sink: &str) -> bool {
+    if shard.anchor.is_none() {
+        // A child has not begun, as its parent still has its keys.
+        return shard.spec.as_ref().is_some_and(|spec| !spec.parents.is_empty());
+    }
+    let is_over = |at: &Checkpoint| {
+        let progress = at.progress.as_ref();
+        progress.is_some_and(|it| {
+            let is_known =
+                !matches!(it.snapshot(), SnapshotState::Running | SnapshotState::Unspecified);
+            it.round >= shard.round && is_known
+        })
+    };
+    // The end of a snapshot reaches a sink only with the next change.
+    let delivered = shard.delivered.get(sink);
+    let has_all = |at: &Checkpoint| at.sequence <= delivered.map_or(0, |it| it.sequence);
+    delivered.is_some_and(is_over)
+        || shard.captured.as_ref().is_some_and(|it| is_over(it) && has_all(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_proto::v1::Progress;
+
+    use super::*;
+
+    fn at(sequence: u64, snapshot: SnapshotState) -> Checkpoint {
+        let progress = Some(Progress { snapshot: snapshot.into(), ..Progress::default() });
+        Checkpoint { sequence, progress, ..Checkpoint::default() }
+    }
+
+    #[test]
+    fn a_sink_has_a_snapshot_once_it_has_committed_the_last_row() {
+        use SnapshotState::{Complete, Running};
+        let shard = |captured, delivered| Shard {
+            anchor: Some(Progress::default()),
+            captured: Some(captured),
+            delivered: [("out".to_owned(), delivered)].into(),
+            ..Shard::default()
+        };
+        assert!(!has_rows(&Shard::default(), "out"), "it has not begun");
+        assert!(!has_rows(&shard(at(5, Running), at(5, Running)), "out"));
+        assert!(!has_rows(&shard(at(9, Complete), at(5, Running)), "out"));
+        assert!(has_rows(&shard(at(9, Complete), at(9, Running)), "out"), "no change has followed");
+        let done = shard(at(90, Complete), at(10, Complete));
+        assert!(has_rows(&done, "out") && !has_rows(&done, "new"));
+        assert!(!has_rows(&Shard { round: 1, ..done }, "out"), "its rows are read again");
+    }
+}
