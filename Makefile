@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/tidegate/target
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test contract verify fix bench bench-failover bench-redis package faults kills fuzz fuzz-redis simulate cluster deps
+.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills fuzz fuzz-redis simulate cluster deps
 
 # Only tests whose names contain this.
 F ?=
@@ -50,6 +50,11 @@ contract: deps ## Run the contract suites of all connectors; C=redis for one
 	@names=$$(cargo test --workspace --lib -- --list | sed -n 's/: test$$//p' | grep -E '(sources|sinks)::$(if $(C),$(C)::,).*contract' || true); \
 	[[ -n "$$names" ]] || { echo "no connector $(C) has a contract suite; C= is its folder's name" >&2; exit 1; }; \
 	cargo test --workspace --lib -- --exact $$names
+
+engines: ## Read Delta tables with DuckDB, ClickHouse and Spark too; installs 2 GB
+	./deploy/install-deps.sh engines
+	cargo build --workspace --bins
+	ENGINES=python,polars,duckdb,clickhouse,spark cargo test --workspace --test end_to_end -- delta::
 
 verify: ## Check format, lints, docs and house rules; changes nothing
 	cargo fmt --all --check

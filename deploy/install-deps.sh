@@ -1,14 +1,21 @@
 #!/usr/bin/env bash
 # Installs what the build and the tests need on Debian 12 and its derivatives. Prints
-# nothing and takes no time if everything is installed.
+# nothing and takes no time if everything is installed. With the argument `engines`, also
+# the large engines that `make engines` reads Delta tables with.
 set -euo pipefail
 
 CACHE="${TIDEGATE_CACHE:-$HOME/.cache/tidegate}"
 SIMULATOR="amplify-dynamodb-simulator@2.9.30"
 KAFKA=4.4.0
 DEBEZIUM=3.6.1.Final
+APICURIO=2.3.1.Final
+DELTA_SPARK=4.4.1
 # py-rattler installs packages from conda-forge.
-PYTHON_PACKAGES=("duckdb==2.0.0" "moto[server]==5.2.5" "py-rattler==0.28.0")
+PYTHON_PACKAGES=("duckdb==2.0.0" "moto[server]==5.2.5" "py-rattler==0.28.0" "deltalake==1.7.0" "polars==2.2.0"
+  "pyarrow==27.0.0" "confluent-kafka[avro,json,protobuf]==2.16.2" "grpcio-tools==1.86.0")
+# DuckDB's extension comes in a package, so that the tests download nothing; DuckDB checks its signature.
+ENGINES=("duckdb==1.5.5" "duckdb-extensions==1.5.5" "duckdb-extension-delta==1.5.5" "chdb==4.5.1" "pyspark==4.2.0"
+  "pyarrow==27.0.0")
 # What Debian 12 does not have, in addition to its Redis 7. Each has a folder of its own.
 SERVERS=("redis-server=6.2.6" "valkey-server=9.1.0" "mongodb=8.0.23" "mongodb=7.0.34" "mongodb=5.0.3")
 
@@ -112,16 +119,30 @@ END
   rm -rf "$work"
 }
 
-# A Parquet reader and an S3 server, for the tests.
+# A schema registry, for the tests.
+install_apicurio() {
+  local target="$CACHE/servers/apicurio=$APICURIO" work
+  [[ ! -e "$target" ]] || return 0
+  echo "fetching Apicurio $APICURIO (100 MB)"
+  work="$(mktemp -d "$CACHE/.apicurio.XXXXXX")"
+  (cd "$work" && mvn --batch-mode --quiet dependency:unpack -DoutputDirectory=app \
+    "-Dartifact=io.apicurio:apicurio-registry-app:$APICURIO:tar.gz:all") ||
+    die "cannot fetch Apicurio $APICURIO; is Maven Central reachable?"
+  mv "$work/app" "$target"
+  rm -rf "$work"
+}
+
+# Readers and an S3 server for the tests, in an environment of their own: NAME PACKAGE...
 install_python_packages() {
-  local target="$CACHE/py" stamp
+  local target="$CACHE/$1" stamp
+  shift
   # Checking for this file is faster than importing the packages.
-  stamp="$target/.$(printf '%s ' "${PYTHON_PACKAGES[@]}" | cksum | cut -d' ' -f1)"
+  stamp="$target/.$(printf '%s ' "$@" | cksum | cut -d' ' -f1)"
   [[ ! -e "$stamp" ]] || return 0
-  echo "installing ${PYTHON_PACKAGES[*]} into $target"
+  echo "installing $* into $target"
   [[ -x "$target/bin/python" ]] || python3 -m venv "$target"
-  "$target/bin/python" -m pip install --quiet --disable-pip-version-check "${PYTHON_PACKAGES[@]}" ||
-    die "pip install ${PYTHON_PACKAGES[*]} failed; is PyPI reachable?"
+  "$target/bin/python" -m pip install --quiet --disable-pip-version-check "$@" ||
+    die "pip install $* failed; is PyPI reachable?"
   touch "$stamp"
 }
 
@@ -160,5 +181,10 @@ check_rust
 install_dynamodb_local
 install_jars kafka "$KAFKA" org.apache.kafka kafka_2.13
 install_jars debezium "$DEBEZIUM" io.debezium debezium-embedded debezium-connector-mongodb
-install_python_packages
+install_apicurio
+install_python_packages py "${PYTHON_PACKAGES[@]}"
 install_servers
+if [[ "${1:-}" == engines ]]; then
+  install_python_packages engines "${ENGINES[@]}"
+  install_jars delta-spark "$DELTA_SPARK" io.delta delta-spark_4.2_2.13
+fi

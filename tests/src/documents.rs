@@ -89,13 +89,37 @@ impl Documents {
         collection: &str,
         documents: impl IntoIterator<Item = (String, String)>,
     ) -> Result<WriteResponse, Status> {
-        let write = |(key, json): (String, String)| DocumentWrite {
+        let put = |(key, json): (String, String)| (key, document_write::Kind::Json(json.into()));
+        self.send(collection, documents.into_iter().map(put).collect()).await
+    }
+
+    /// Deletes documents of a collection.
+    ///
+    /// # Errors
+    ///
+    /// The store's error.
+    pub async fn delete(
+        &self,
+        collection: &str,
+        keys: impl IntoIterator<Item = String>,
+    ) -> Result<(), Status> {
+        let deletes: Vec<_> =
+            keys.into_iter().map(|key| (key, document_write::Kind::Delete(true))).collect();
+        if deletes.is_empty() { Ok(()) } else { self.send(collection, deletes).await.map(drop) }
+    }
+
+    async fn send(
+        &self,
+        collection: &str,
+        writes: Vec<(String, document_write::Kind)>,
+    ) -> Result<WriteResponse, Status> {
+        let write = |(key, kind)| DocumentWrite {
             collection: collection.to_owned(),
             key,
-            kind: Some(document_write::Kind::Json(json.into())),
+            kind: Some(kind),
             if_revision: None,
         };
-        let writes = documents.into_iter().map(write).collect();
+        let writes = writes.into_iter().map(write).collect();
         let answer = self.client.clone().write(WriteRequest { writes }).await;
         answer.map(tonic::Response::into_inner)
     }

@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod damage;
 pub mod debezium;
+pub mod delta;
 pub mod documents;
 pub mod dynamodb_local;
 pub mod faketime;

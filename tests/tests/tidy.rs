@@ -22,6 +22,7 @@ const RANKS: [(&str, &[&[&str]]); 2] = [
         &[
             &["test_settings", "error"],
             &["bson", "kit", "memory"],
+            &["schema"],
             &["sources", "sinks"],
             &["delivery"],
         ],

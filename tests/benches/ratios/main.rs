@@ -29,9 +29,9 @@ use crate::report::Report;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// All rows, in the order in which they run.
-const ROWS: [&str; 16] = [
-    "SPOOL", "P1", "P2", "P3", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "P15",
-    "TLS", "COST",
+const ROWS: [&str; 18] = [
+    "SPOOL", "P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13",
+    "P15", "SCHEMA", "TLS", "COST",
 ];
 
 /// Compares Tidegate with the bare parts it is made of.
@@ -129,6 +129,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
             rows::lag::run(bench).await
         }
         "P3" => rows::lake::run(bench).await,
+        "P4" => rows::delta::run(bench).await,
         "P5" => rows::feed::run(bench).await,
         "P6" => rows::fanout::run(bench).await,
         "P7" => rows::checkpoints::throughput(bench).await,
@@ -139,6 +140,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
         "P12" => rows::postgres::run(bench).await,
         "P13" => rows::kafka::run(bench).await,
         "P15" => Box::pin(rows::mongodb::run(bench)).await,
+        "SCHEMA" => rows::schema::run(bench).await,
         "TLS" => rows::tls::run(bench).await,
         "COST" => rows::cost::run(bench).await,
         other => Err(format!("there is no row {other}").into()),

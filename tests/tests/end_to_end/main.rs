@@ -7,6 +7,7 @@
 mod access;
 mod credential;
 mod damage;
+mod delta;
 mod documented;
 mod dynamodb;
 mod failover;
@@ -33,6 +34,7 @@ mod refusals;
 mod regions;
 mod released;
 mod retention;
+mod schemas;
 mod scripts;
 mod secrets;
 mod sinks;

@@ -2,6 +2,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod cost;
+pub(crate) mod delta;
 pub(crate) mod fanout;
 pub(crate) mod feed;
 pub(crate) mod kafka;
@@ -11,6 +12,7 @@ pub(crate) mod memory;
 pub(crate) mod mongodb;
 pub(crate) mod postgres;
 pub(crate) mod redis;
+pub(crate) mod schema;
 pub(crate) mod shards;
 pub(crate) mod size;
 pub(crate) mod spool;
