@@ -4,7 +4,8 @@
 
 REQUEST is JSON: `script`, the output for that engine; `locations`, by name, for ClickHouse; and
 `queries`. Prints, as JSON, each query's column `types` and `rows`. Values other than booleans and
-nulls are text that is the same for every engine.
+nulls are text that is the same for every engine. Spark and Python also take OPTIMIZE, and then write
+a checkpoint.
 """
 
 import datetime
@@ -50,7 +51,15 @@ def spark_engine(request):
     spark = SparkSession.builder.config(map=settings).getOrCreate()
     for line in request["script"].splitlines()[1:]:
         spark.sql(line)
-    return lambda sql: arrow(spark.sql(sql).toArrow())
+
+    def query(sql):
+        if not sql.startswith("OPTIMIZE"):
+            return arrow(spark.sql(sql).toArrow())
+        assert spark.sql(sql).first().metrics.numFilesRemoved > 1
+        spark._jvm.org.apache.spark.sql.delta.DeltaLog.forTable(spark._jsparkSession, sql.split("`")[1]).checkpoint()
+        return {"types": {}, "rows": []}
+
+    return query
 
 
 def clickhouse_engine(request):
@@ -83,7 +92,7 @@ def python_engine(request):
         table = scope["DeltaTable"](sql.split("`")[1])
         assert table.optimize.compact()["numFilesRemoved"] > 1
         table.create_checkpoint()
-        return arrow(pyarrow.table({}))
+        return {"types": {}, "rows": []}
 
     return query
 

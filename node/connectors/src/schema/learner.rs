@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tidegate_proto::v1::{ChangeBatch, Observation, Operation, Schema, SchemaVersion};
 use tidegate_proto::{BatchBuilder, Sequence};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tonic::async_trait;
 
@@ -55,9 +56,17 @@ pub struct Collection {
 struct Learning {
     known: Arc<Collection>,
     shapes: Shapes,
-    /// `known` has versions that the registry lacks, so their numbers mean nothing to others.
-    is_local: bool,
+    /// Set if `known` has versions that the registry lacks: their numbers mean nothing to others.
+    local: Option<Local>,
     counted: Instant,
+}
+
+/// Why a schema is not in the registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Local {
+    /// There is none, or it is not open yet.
+    Closed,
+    Refused,
 }
 
 impl Collection {
@@ -97,11 +106,11 @@ impl Schemas {
             samples.add(change.collection, change.dictionary, change.document);
         }
         let learned = samples.by_collection().into_iter().map(|(name, samples)| async move {
-            let learning = self.learning(name);
-            let mut learning = learning.lock().await;
+            let mut learning = self.learning(name).await;
             learning.shapes.add(&samples);
             self.record_news(&mut learning).await?;
-            let version = if learning.is_local { 0 } else { learning.known.schema.version() };
+            let version =
+                if learning.local.is_some() { 0 } else { learning.known.schema.version() };
             Ok::<_, Error>((name.to_owned(), version))
         });
         let versions = BTreeMap::from_iter(try_join_all(learned).await?);
@@ -141,8 +150,7 @@ impl Schemas {
         }
         let (samples, mut all) = (samples.by_collection(), Vec::new());
         for (index, name) in batch.collections.iter().enumerate() {
-            let learning = self.learning(name);
-            let mut learning = learning.lock().await;
+            let mut learning = self.learning(name).await;
             let version = batch.schemas.get(index).copied().unwrap_or(0);
             all.push(match (samples.get(name.as_str()), &self.registry) {
                 (Some(samples), _) => {
@@ -203,15 +211,23 @@ impl Schemas {
         self.registry.as_deref().filter(|registry| registry.is_open())
     }
 
-    fn learning(&self, name: &str) -> Arc<tokio::sync::Mutex<Learning>> {
-        let mut all = self.collections.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = all.get(name) {
-            return Arc::clone(known);
+    /// What was learned while the registry was closed is learned again once it is open.
+    async fn learning(&self, name: &str) -> OwnedMutexGuard<Learning> {
+        let new = || Learning {
+            known: self.wrap(Schema { collection: name.to_owned(), ..Schema::default() }),
+            shapes: Shapes::default(),
+            local: None,
+            counted: Instant::now(),
+        };
+        let shared = {
+            let mut all = self.collections.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(all.entry(name.to_owned()).or_insert_with(|| Arc::new(new().into())))
+        };
+        let mut learning = shared.lock_owned().await;
+        if learning.local == Some(Local::Closed) && self.open_registry().is_some() {
+            *learning = new();
         }
-        let known = self.wrap(Schema { collection: name.to_owned(), ..Schema::default() });
-        let (shapes, counted) = (Shapes::default(), Instant::now());
-        let new = Learning { known, shapes, is_local: false, counted };
-        Arc::clone(all.entry(name.to_owned()).or_insert(Arc::new(new.into())))
+        learning
     }
 
     fn wrap(&self, schema: Schema) -> Arc<Collection> {
@@ -226,11 +242,11 @@ impl Schemas {
         version: u32,
     ) -> Result<Arc<Collection>> {
         let known = &learning.known.schema;
-        if !learning.is_local && known.version() >= version.max(1) {
+        if learning.local.is_none() && known.version() >= version.max(1) {
             return Ok(Arc::clone(&learning.known));
         }
         let found = self.wrap(registry.get(&known.collection, version).await?);
-        if !learning.is_local {
+        if learning.local.is_none() {
             learning.known = Arc::clone(&found);
         }
         Ok(found)
@@ -240,7 +256,7 @@ impl Schemas {
         if !learning.shapes.has_news() {
             return Ok(());
         }
-        let registry = self.open_registry().filter(|_| !learning.is_local);
+        let registry = self.open_registry().filter(|_| learning.local.is_none());
         if let Some(registry) = registry {
             self.at(registry, learning, 0).await?;
         }
@@ -250,9 +266,10 @@ impl Schemas {
                 Some(registry) => registry.record(&next.collection, seen).await?,
                 None => None,
             };
+            let why = if registry.is_some() { Local::Refused } else { Local::Closed };
             match registry.zip(recorded) {
                 Some((registry, version)) => drop(self.at(registry, learning, version).await?),
-                None => (learning.known, learning.is_local) = (self.wrap(next), true),
+                None => (learning.known, learning.local) = (self.wrap(next), Some(why)),
             }
             learning.shapes.reset();
         }
@@ -266,7 +283,7 @@ impl Learning {
         let waiting = self.shapes.documents();
         let is_due =
             waiting >= self.shapes.total() / 10 || self.counted.elapsed() >= COUNTS_INTERVAL;
-        if waiting == 0 || !is_due || self.shapes.has_news() || self.is_local {
+        if waiting == 0 || !is_due || self.shapes.has_news() || self.local.is_some() {
             return None;
         }
         let seen = self.shapes.observation();

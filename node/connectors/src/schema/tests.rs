@@ -1,6 +1,6 @@
 //! Tests of learning, of the columns that follow, and of contracts.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
@@ -52,23 +52,27 @@ fn shown(columns: &[Column]) -> String {
     Vec::from_iter(columns.iter().map(|it| format!("{} {}", it.name, it.kind))).join(", ")
 }
 
-/// Keeps one schema, and counts what is recorded.
+/// Keeps one schema.
 #[derive(Debug, Default)]
-struct Shared(Mutex<Schema>, AtomicU32);
+struct Shared {
+    schema: Mutex<Schema>,
+    records: AtomicU32,
+    is_closed: AtomicBool,
+}
 
 #[async_trait]
 impl Registry for Shared {
     fn is_open(&self) -> bool {
-        true
+        !self.is_closed.load(Ordering::Relaxed)
     }
 
     async fn get(&self, collection: &str, _: u32) -> Result<Schema> {
-        Ok(Schema { collection: collection.to_owned(), ..self.0.lock().unwrap().clone() })
+        Ok(Schema { collection: collection.to_owned(), ..self.schema.lock().unwrap().clone() })
     }
 
     async fn record(&self, _: &str, seen: Observation) -> Result<Option<u32>> {
-        self.1.fetch_add(1, Ordering::Relaxed);
-        let mut schema = self.0.lock().unwrap();
+        self.records.fetch_add(1, Ordering::Relaxed);
+        let mut schema = self.schema.lock().unwrap();
         schema.absorb(&seen, SchemaVersion::default());
         Ok(Some(schema.version()))
     }
@@ -88,18 +92,34 @@ async fn only_what_no_node_has_seen_is_recorded() {
     assert_eq!(captured(&one, &[r#"{"a":1}"#, r#"{"a":2,"b":{"c":"x"}}"#]).await.schemas, [1]);
     assert_eq!(captured(&one, &[r#"{"a":3}"#]).await.schemas, [1]);
     assert_eq!(captured(&other, &[r#"{"a":4,"b":{"c":"y"}}"#]).await.schemas, [1]);
-    assert_eq!(shared.1.load(Ordering::Relaxed), 1);
+    assert_eq!(shared.records.load(Ordering::Relaxed), 1);
     let batch = captured(&other, &[r#"{"a":5,"b":{"c":true}}"#]).await;
     assert_eq!(batch.schemas, [2]);
     assert_eq!(shown(&writer.of(&batch).await.unwrap()[0].columns()), "a bigint, b json");
-    assert_eq!(shared.1.load(Ordering::Relaxed), 2, "a writer learns nothing from such a batch");
+    assert_eq!(
+        shared.records.load(Ordering::Relaxed),
+        2,
+        "a writer learns nothing from such a batch"
+    );
     for node in [&one, &other, &one] {
         node.record_counts().await.unwrap();
     }
-    let schema = shared.0.lock().unwrap().clone();
+    let schema = shared.schema.lock().unwrap().clone();
     let counts: Vec<_> = schema.fields.iter().map(|it| (it.path.join("."), it.values())).collect();
     assert_eq!(counts, [("a".to_owned(), 5), ("b".to_owned(), 3), ("b.c".to_owned(), 3)]);
     assert_eq!((schema.version(), schema.documents), (2, 5));
+}
+
+#[tokio::test]
+async fn what_a_sink_has_learned_before_an_upgrade_is_recorded_after_it() {
+    let shared = Arc::new(Shared { is_closed: true.into(), ..Shared::default() });
+    let schemas = Schemas::new(Contract::default(), Arc::clone(&shared) as _);
+    let batch = captured(&schemas, &[r#"{"a":1}"#]).await;
+    assert!(batch.schemas.is_empty());
+    assert_eq!(shown(&schemas.of(&batch).await.unwrap()[0].columns()), "a bigint");
+    shared.is_closed.store(false, Ordering::Relaxed);
+    assert_eq!(captured(&schemas, &[r#"{"a":2}"#]).await.schemas, [1]);
+    assert_eq!(shared.schema.lock().unwrap().fields.len(), 1);
 }
 
 #[test]

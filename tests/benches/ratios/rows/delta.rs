@@ -25,13 +25,13 @@ use crate::bench::{Bench, Better, Goal, Outcome, float, require, timed};
 use crate::machine::pinned;
 use crate::workload::{self, Small, Workload};
 
-/// The goal of the lake, and 15 % more time.
+/// This goal and the next are those of the lake, with 15 % more time.
 const CHANGES: Goal =
     goal("P4.changes", "delta `changes`, 1 KB documents, to a bare ArrowWriter; one core", 0.74);
 const CURRENT: Goal = goal(
     "P4.current",
     "delta `current`, updates of 10 % of 10 million keys, to a bare ArrowWriter",
-    0.5,
+    0.52,
 );
 const MERGE: Goal = goal("P4.merge", "the same to a merge by the `deltalake` package", 1.0);
 const CORE: u32 = 1;

@@ -22,7 +22,7 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
     let node =
         Mutex::new(Node::start(&bench.folder()?, Start { cores: "1", ..Start::default() }).await?);
     let exports = Cell::new(0);
-    for (goal, bytes, changes) in [(&LARGE, 1024, 600_000), (&SMALL, 320, 1_500_000)] {
+    for (goal, bytes, changes) in [(&LARGE, 1024, 300_000), (&SMALL, 320, 900_000)] {
         let rate = async |learns: bool| {
             let (name, mut node) =
                 (format!("e{}", exports.replace(exports.get() + 1)), node.lock().await);

@@ -90,7 +90,7 @@ impl Keeper {
     async fn tend(&self, name: &str) -> Result<bool> {
         let (writer, target) = (&self.writer, self.writer.target(name).await?);
         loop {
-            let is_due = target.table.log().await?.take_checkpoint_due();
+            let is_due = target.table.log().await?.take_checkpoint_due().await?;
             if is_due {
                 checkpoint(
                     &writer.store,

@@ -53,7 +53,8 @@ fn is_data(name: &str) -> bool {
 
 fn unneeded(mut names: Vec<String>, state: &State, paths: &Paths, expiry_ms: i64) -> Vec<String> {
     let live = state.files.values().map(|it| (&it.path, &it.deletion_vector));
-    let recent = state.removed_since(expiry_ms).map(|it| (&it.path, &it.deletion_vector));
+    let recent =
+        state.removed_since(expiry_ms).into_iter().map(|it| (&it.path, &it.deletion_vector));
     let mut needed = HashSet::new();
     for (path, vector) in live.chain(recent) {
         // By name alone: another program may have written an absolute path.

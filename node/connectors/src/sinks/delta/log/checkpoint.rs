@@ -25,7 +25,7 @@ const ROWS_MAX: usize = 8192;
 
 /// Returns the file and its number of actions. Leaves out tombstones from before `expiry_ms`.
 pub(super) fn encode(state: &State, expiry_ms: i64) -> Result<(Bytes, usize)> {
-    let removes = state.removed_since(expiry_ms).cloned().map(|mut remove| {
+    let removes = state.removed_since(expiry_ms).into_iter().cloned().map(|mut remove| {
         remove.data_change = false;
         Action::from(remove)
     });

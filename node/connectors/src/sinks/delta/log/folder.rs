@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::actions::Action;
 use super::checkpoint;
@@ -22,6 +23,14 @@ pub(super) struct Folder<'a> {
     pub(super) path: &'a str,
 }
 
+/// The content of [`LAST_CHECKPOINT`].
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Hint {
+    pub(super) version: u64,
+    /// Its number of actions.
+    pub(super) size: u64,
+}
+
 /// A file whose name begins with a version.
 #[derive(Debug)]
 struct Listed {
@@ -34,9 +43,7 @@ struct Listed {
 impl Folder<'_> {
     /// The newest state.
     pub(super) async fn load(self, keeps: Tombstones) -> Result<State> {
-        let hint = self.store.get(&format!("{}/{LAST_CHECKPOINT}", self.path)).await?;
-        let hint =
-            hint.and_then(|it| serde_json::from_slice::<Value>(&it).ok()?["version"].as_u64());
+        let hint = self.hint().await?.map(|hint| hint.version);
         let mut listed = self.list(hint.unwrap_or(0)).await?;
         if hint.is_some() && checkpoints(&listed).is_empty() {
             listed = self.list(0).await?;
@@ -62,6 +69,12 @@ impl Folder<'_> {
             state.apply(version, actions);
         }
         Ok(state)
+    }
+
+    /// `None` if there is none, or it does not decode.
+    pub(super) async fn hint(self) -> Result<Option<Hint>> {
+        let bytes = self.store.get(&format!("{}/{LAST_CHECKPOINT}", self.path)).await?;
+        Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
     }
 
     /// Applies the entries that follow `state`.
@@ -112,7 +125,7 @@ impl Folder<'_> {
         if self.store.create(&path, file).await? == CreateOutcome::Existed {
             return Ok(());
         }
-        let hint = super::json(&json!({ "version": version, "size": size }));
+        let hint = super::json(&Hint { version, size: size as u64 });
         self.store.put(&format!("{}/{LAST_CHECKPOINT}", self.path), hint.into()).await
     }
 

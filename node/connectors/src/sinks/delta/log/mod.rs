@@ -25,8 +25,11 @@ use crate::sinks::store::{CreateOutcome, Store};
 
 /// How often a commit is tried. Each race has a winner, so this is reached only with very many writers.
 pub(super) const TRIES_MAX: u32 = 200;
-/// A reader of the newest version reads a checkpoint, and on average half this many entries.
+/// The fewest commits from one checkpoint to the next.
 const CHECKPOINT_INTERVAL: u64 = 20;
+/// A checkpoint with more actions for each commit since is not replaced yet. Readers take about as long
+/// for this many as for one entry, and all checkpoints together grow only as the log does.
+const ACTIONS_PER_COMMIT: u64 = 1000;
 /// The `txn` id of the seal.
 const SEAL: &str = "tidegate/published";
 
@@ -107,9 +110,17 @@ impl Log {
         Err(contended(&self.paths.folder))
     }
 
-    /// Whether one of this value's commits calls for a checkpoint, since the last call.
-    pub(super) fn take_checkpoint_due(&mut self) -> bool {
-        std::mem::take(&mut self.is_checkpoint_due)
+    /// Whether one of this value's commits since the last call asks for a checkpoint.
+    pub(super) async fn take_checkpoint_due(&mut self) -> Result<bool> {
+        if !std::mem::take(&mut self.is_checkpoint_due) {
+            return Ok(false);
+        }
+        let since = |version| self.state.next_version().saturating_sub(version);
+        Ok(self
+            .folder()
+            .hint()
+            .await?
+            .is_none_or(|last| last.size <= since(last.version) * ACTIONS_PER_COMMIT))
     }
 
     /// The state must keep its tombstones.

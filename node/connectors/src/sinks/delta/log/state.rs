@@ -1,6 +1,7 @@
 //! One version of a table: the result of its actions so far.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use super::actions::{Action, Add, Metadata, Protocol, Remove, Txn, Vector};
@@ -71,9 +72,21 @@ impl State {
         self.txns.keys().map(String::as_str)
     }
 
-    /// The files that were removed at or after this time.
-    pub(in crate::sinks::delta) fn removed_since(&self, ms: i64) -> impl Iterator<Item = &Remove> {
-        self.tombstones.values().filter(move |it| it.deletion_timestamp.unwrap_or(0) >= ms)
+    /// Tombstones that name every data file and file of vectors which was in use until this time or
+    /// later, and is not now. Each file has its last one only: a commit makes a tombstone for every data
+    /// file that it touches, so there would be millions within days.
+    pub(in crate::sinks::delta) fn removed_since(&self, ms: i64) -> Vec<&Remove> {
+        let live = self.files.values().flat_map(|it| stored(&it.path, it.deletion_vector.as_ref()));
+        let mut named: HashSet<_> = live.collect();
+        let time = |remove: &Remove| remove.deletion_timestamp.unwrap_or(0);
+        let mut recent: Vec<_> = self.tombstones.values().filter(|it| time(it) >= ms).collect();
+        recent.sort_by_key(|it| Reverse(time(it)));
+        recent.retain(|it| {
+            let before = named.len();
+            named.extend(stored(&it.path, it.deletion_vector.as_ref()));
+            named.len() > before
+        });
+        recent
     }
 
     /// Actions that make this state from nothing, without tombstones.
@@ -98,4 +111,9 @@ impl State {
             metadata.schema_string.contains("\"delta.invariants\":").then_some("invariants");
         self.protocol.as_ref()?.unsupported().or(partitions.or(invariants).map(str::to_owned))
     }
+}
+
+/// What identifies the files that an action refers to.
+fn stored<'a>(path: &'a str, vector: Option<&'a Vector>) -> impl Iterator<Item = &'a str> {
+    [path].into_iter().chain(vector.map(|vector| vector.path_or_inline_dv.as_str()))
 }

@@ -42,7 +42,14 @@ async fn small_files_are_merged_and_old_versions_stay_for_their_retention() {
     let documents = place.documents("items").await;
     assert_eq!((documents.len(), documents["k7"].as_str()), (100, "15"));
 
+    // Only tombstones protect files that are this old, and only those of a checkpoint.
+    for name in files_in(&place, "items") {
+        let file = std::fs::File::open(place.path("items").join(name)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
     clean(&place, clock::now_ms() + WEEK_MS - 600_000).await;
+    let log = place.log("items").await;
+    assert!(log.state().unwrap().removed_since(0).len() <= files_in(&place, "items").len());
     assert_eq!(place.rows_at("items", old.state().unwrap()).await.len(), old_rows);
     assert!(place.path(&names::entry("items/_delta_log", 0)).exists());
 
