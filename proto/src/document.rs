@@ -36,7 +36,7 @@ pub use json::{write_json, write_string};
 pub use parse::parse_json;
 pub use part::Part;
 pub use reader::{Member, Members, Node, Reader};
-pub use shape::{SHAPE_DEPTH, decimal_size, shape, whole_digits};
+pub use shape::{SHAPE_DEPTH, Shaper, decimal_size, whole_digits};
 pub use time::write as write_time;
 
 /// The largest encoded document: dictionary and value together.

@@ -13,6 +13,8 @@ use tidegate_tests::setup::Setup;
 
 const EXPORT: &str = "shop";
 const ROWS: u64 = 6_000;
+/// Enough for each shard to get one.
+const MARKS: u64 = 64;
 const SINKS: [(&str, &str); 3] =
     [("vectors", ""), ("rewrite", "deletes = 'rewrite'"), ("history", "shape = 'changes'")];
 
@@ -58,24 +60,39 @@ fn spec(store: &Documents, folder: &Path, sinks: &[(&str, &str)], more: &str) ->
     )
 }
 
-/// Writes a last document to each shard, and waits until all tables have everything.
+/// Waits until all tables have everything that was written. It writes marks to each shard, in a
+/// collection `round`, and twice: a commit begins only when all tables have the one before.
 async fn settle(cluster: &Cluster, store: &Documents, round: &str) {
-    let before = cluster.json(&["schema", "show", EXPORT, round]);
-    assert_eq!(before, Value::Null, "each round has a collection of its own");
-    let marks = (0..64).map(|number| (number.to_string(), "{}".to_owned()));
-    store.write(round, marks).await.unwrap();
-    let has_marks = |it: &Cluster| {
-        it.json(&["schema", "show", EXPORT, round])["documents"].as_u64() >= Some(64)
-    };
-    cluster.until("the last writes are captured", has_marks).await;
-    // Checkpoints follow a moment later.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    let is_done = |shard: &Value| {
-        let mut sinks = shard["sinks"].as_array().unwrap().iter();
-        sinks.all(|sink| sink["delivered"]["sequence"] == shard["captured"]["sequence"])
-    };
-    cluster.until("everything is delivered", |it| it.shards(EXPORT).iter().all(is_done)).await;
+    for upto in [MARKS, 2 * MARKS] {
+        let marks = (upto - MARKS..upto).map(|number| (number.to_string(), "{}".to_owned()));
+        store.write(round, marks).await.unwrap();
+        let has_marks = |sink: &Value| {
+            rows_added(
+                &cluster.folder().join(sink["name"].as_str().unwrap()).join(EXPORT).join(round),
+            ) == upto
+        };
+        let all_have = |shard: &Value| {
+            shard["sinks"].as_array().is_some_and(|it| !it.is_empty() && it.iter().all(has_marks))
+        };
+        cluster
+            .until("the marks arrive", |it| it.shards(EXPORT).first().is_some_and(all_have))
+            .await;
+    }
     cluster.until("all tables are published", |it| published(it) == Some(true)).await;
+}
+
+/// By the entries of its log, without the results of merges.
+fn rows_added(table: &Path) -> u64 {
+    let entry =
+        |version| std::fs::read_to_string(table.join(format!("_delta_log/{version:020}.json")));
+    let text: String = (0..).map_while(|version: u64| entry(version).ok()).collect();
+    let rows = text.lines().filter_map(|line| {
+        let action: Value = line.parse().ok()?;
+        let stats =
+            action["add"]["stats"].as_str().filter(|_| action["add"]["dataChange"] == true)?;
+        stats.parse::<Value>().ok()?["numRecords"].as_u64()
+    });
+    rows.sum()
 }
 
 /// Whether all tables are; `None` if there are none.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
 use foldhash::{HashMap, HashSet};
-use tidegate_proto::document::{Dictionary, Part, shape};
+use tidegate_proto::document::{Dictionary, Part, Shaper};
 use tidegate_proto::v1::Observation;
 
 use crate::schema::survey::{Sighting, Sizes, Survey};
@@ -30,16 +30,19 @@ pub(super) struct Samples<'a> {
     all: Vec<Sample<'a>>,
     index: HashMap<(&'a str, u64), usize>,
     recent: usize,
+    shaper: Shaper<'a>,
 }
 
 impl<'a> Samples<'a> {
     /// An empty `value` is no document.
+    #[inline]
     pub(super) fn add(&mut self, collection: &'a str, dictionary: &'a [u8], value: &'a [u8]) {
         if value.is_empty() {
             return;
         }
-        let shape = shape(dictionary, value);
-        let is_same = |it: &Sample<'_>| it.shape == shape && it.collection == collection;
+        let shape = self.shaper.shape(dictionary, value);
+        let is_same =
+            |it: &Sample<'_>| it.shape == shape && std::ptr::eq(it.collection, collection);
         if !self.all.get(self.recent).is_some_and(is_same) {
             self.recent = *self.index.entry((collection, shape)).or_insert_with(|| {
                 self.all.push(Sample { collection, shape, dictionary, value, count: 0 });

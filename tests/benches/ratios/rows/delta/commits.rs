@@ -7,9 +7,11 @@ use tidegate_connectors::kit::clock;
 
 use super::*;
 
-const OPEN: Goal =
-    goal("P4.open", "opening a table after 10,000 commits, to after 10; past the retention");
-const RETAINED: Goal = goal("P4.open-retained", "the same while all 10,000 versions are retained");
+const OPEN: Goal = goal("P4.open", "the same once the older versions have expired");
+const RETAINED: Goal = goal(
+    "P4.open-retained",
+    "opening a table in a folder after 10,000 commits, to after 10; all versions retained",
+);
 const COMMIT: Goal = goal("P4.commit", "a commit after 10,000, to one after 100");
 const COMMITS: u64 = 10_000;
 const FEW: u64 = 10;
