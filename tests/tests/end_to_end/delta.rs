@@ -68,7 +68,7 @@ async fn settle(cluster: &Cluster, store: &Documents, round: &str) {
         store.write(round, marks).await.unwrap();
         let has_marks = |sink: &Value| {
             rows_added(
-                &cluster.folder().join(sink["name"].as_str().unwrap()).join(EXPORT).join(round),
+                &cluster.folder().join(sink["sink"].as_str().unwrap()).join(EXPORT).join(round),
             ) == upto
         };
         let all_have = |shard: &Value| {
