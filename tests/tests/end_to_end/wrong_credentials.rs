@@ -23,10 +23,11 @@ const ISSUER: &str = "https://login.example/";
 
 /// What a viewer may call, by the last part of the path.
 const VIEWER: &str = "Status ListExports ListShards ListNodes ListGaps PlanRebalance Doctor \
-                      ServerReflectionInfo metrics readyz";
+                      ListTables ServerReflectionInfo metrics readyz";
 /// What an operator may call, too.
 const OPERATOR: &str = "Plan Apply SetExportState SetExportRate DeleteExport MoveShard SplitShard \
-                        SetPosition StartSnapshot PauseSnapshot CancelSnapshot RepairGap CordonNode";
+                        SetPosition StartSnapshot PauseSnapshot CancelSnapshot RepairGap CordonNode \
+                        ListSchemas";
 /// What an admin may call, too. The rest is for nodes.
 const ADMIN: &str = "PromoteNode RemoveNode InviteNode FinishUpgrade ListAccess GrantAccess \
                      RevokeAccess RequireAccess CreateToken ListAudit Subscribe";
