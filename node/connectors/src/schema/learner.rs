@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use tidegate_proto::v1::{ChangeBatch, Observation, Operation, Schema, SchemaVersion};
 use tidegate_proto::{BatchBuilder, Sequence};
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::async_trait;
 
 use self::shapes::{Samples, Shapes};
@@ -22,6 +22,9 @@ use crate::error::{Error, ErrorKind, Result};
 
 /// Counts are recorded when they have grown by a tenth, or after this time.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(60);
+/// How long to wait for a version that a batch names. A cluster that was restored from a minority of its
+/// nodes may never have it.
+const VERSION_WAIT: Duration = Duration::from_secs(10);
 
 /// Where the schemas of one export are kept for all nodes.
 #[async_trait]
@@ -29,7 +32,7 @@ pub trait Registry: Debug + Send + Sync {
     /// Whether it can record anything now.
     fn is_open(&self) -> bool;
 
-    /// The schema at `version` or later; an empty one if there is none and `version` is 0.
+    /// Waits for the schema at `version` or later; an empty one if there is none and `version` is 0.
     async fn get(&self, collection: &str, version: u32) -> Result<Schema>;
 
     /// Adds `seen`, and returns a version that covers it; `None` if that is refused.
@@ -58,6 +61,8 @@ struct Learning {
     shapes: Shapes,
     /// Set if `known` has versions that the registry lacks: their numbers mean nothing to others.
     local: Option<Local>,
+    /// The highest version that was waited for in vain, or 0. None up to it is relied on.
+    lost: u32,
     counted: Instant,
 }
 
@@ -137,28 +142,34 @@ impl Schemas {
     }
 
     /// For each collection of `batch`, a schema that covers its documents. Learns from those whose
-    /// version the batch does not name.
+    /// version the batch does not name, or the registry has lost.
     pub(crate) async fn of(&self, batch: &ChangeBatch) -> Result<Vec<Arc<Collection>>> {
+        let mut named = Vec::new();
+        for (index, name) in batch.collections.iter().enumerate() {
+            named.push(self.named(name, batch.schemas.get(index).copied().unwrap_or(0)).await?);
+        }
         let mut samples = Samples::default();
         let documents = batch.changes.iter().filter(|it| !it.document.is_empty());
         for change in documents.filter(|it| it.operation() != Operation::Gap) {
-            let is_named = batch.schema_version(change).is_some() && self.registry.is_some();
-            if !is_named {
+            if named.get(change.collection as usize).is_none_or(Option::is_none) {
                 let dictionary = batch.dictionary(change.dictionary)?;
                 samples.add(batch.collection(change)?, dictionary, &change.document);
             }
         }
         let (samples, mut all) = (samples.by_collection(), Vec::new());
-        for (index, name) in batch.collections.iter().enumerate() {
+        for (name, named) in batch.collections.iter().zip(named) {
+            if let Some(named) = named {
+                all.push(named);
+                continue;
+            }
             let mut learning = self.learning(name).await;
-            let version = batch.schemas.get(index).copied().unwrap_or(0);
             all.push(match (samples.get(name.as_str()), &self.registry) {
                 (Some(samples), _) => {
                     learning.shapes.add(samples);
                     self.record_news(&mut learning).await?;
                     Arc::clone(&learning.known)
                 }
-                (None, Some(registry)) => self.at(&**registry, &mut learning, version).await?,
+                (None, Some(registry)) => self.at(&**registry, &mut learning, 0).await?,
                 (None, None) => Arc::clone(&learning.known),
             });
         }
@@ -207,6 +218,22 @@ impl Schemas {
         Ok(())
     }
 
+    /// The registry's schema at `version` or later; `None` if that is 0, or does not arrive.
+    async fn named(&self, name: &str, version: u32) -> Result<Option<Arc<Collection>>> {
+        let Some(registry) = self.registry.as_deref() else { return Ok(None) };
+        let mut learning = self.learning(name).await;
+        if version <= learning.lost {
+            return Ok(None);
+        }
+        let found = timeout(VERSION_WAIT, self.at(registry, &mut learning, version)).await;
+        if found.is_err() {
+            let what = "a batch names a schema that this node lacks; learning from its documents";
+            tracing::warn!(collection = name, version, "{what}");
+            learning.lost = version;
+        }
+        found.ok().transpose()
+    }
+
     fn open_registry(&self) -> Option<&dyn Registry> {
         self.registry.as_deref().filter(|registry| registry.is_open())
     }
@@ -217,6 +244,7 @@ impl Schemas {
             known: self.wrap(Schema { collection: name.to_owned(), ..Schema::default() }),
             shapes: Shapes::default(),
             local: None,
+            lost: 0,
             counted: Instant::now(),
         };
         let shared = {

@@ -57,6 +57,7 @@ fn shown(columns: &[Column]) -> String {
 struct Shared {
     schema: Mutex<Schema>,
     records: AtomicU32,
+    waits: AtomicU32,
     is_closed: AtomicBool,
 }
 
@@ -66,7 +67,11 @@ impl Registry for Shared {
         !self.is_closed.load(Ordering::Relaxed)
     }
 
-    async fn get(&self, collection: &str, _: u32) -> Result<Schema> {
+    async fn get(&self, collection: &str, version: u32) -> Result<Schema> {
+        if self.schema.lock().unwrap().version() < version {
+            self.waits.fetch_add(1, Ordering::Relaxed);
+            std::future::pending::<()>().await;
+        }
         Ok(Schema { collection: collection.to_owned(), ..self.schema.lock().unwrap().clone() })
     }
 
@@ -120,6 +125,20 @@ async fn what_a_sink_has_learned_before_an_upgrade_is_recorded_after_it() {
     shared.is_closed.store(false, Ordering::Relaxed);
     assert_eq!(captured(&schemas, &[r#"{"a":2}"#]).await.schemas, [1]);
     assert_eq!(shared.schema.lock().unwrap().fields.len(), 1);
+}
+
+#[tokio::test]
+async fn a_version_that_the_cluster_has_lost_is_waited_for_once_and_learned_again() {
+    let restored = Arc::new(Shared::default());
+    let before = Schemas::new(Contract::default(), Arc::new(Shared::default()));
+    let after = Schemas::new(Contract::default(), Arc::clone(&restored) as _);
+    captured(&before, &[r#"{"a":1}"#]).await;
+    let batch = captured(&before, &[r#"{"a":1,"b":true}"#]).await;
+    assert_eq!(batch.schemas, [2]);
+    for _ in 0..2 {
+        assert_eq!(shown(&after.of(&batch).await.unwrap()[0].columns()), "a bigint, b boolean");
+        assert_eq!(restored.waits.load(Ordering::Relaxed), 1);
+    }
 }
 
 #[test]
