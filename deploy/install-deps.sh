@@ -8,6 +8,7 @@ CACHE="${TIDEGATE_CACHE:-$HOME/.cache/tidegate}"
 SIMULATOR="amplify-dynamodb-simulator@2.9.30"
 KAFKA=4.4.0
 DEBEZIUM=3.6.1.Final
+AZURITE=3.35.0
 APICURIO=2.3.1.Final
 DELTA_SPARK=4.4.1
 # py-rattler installs packages from conda-forge.
@@ -92,6 +93,18 @@ install_dynamodb_local() {
   rm -rf "$target"
   mv "$work/package/emulator" "$target"
   rm -rf "$work"
+}
+
+# Microsoft's emulator of Azure Storage, for the tests.
+install_azurite() {
+  local target="$CACHE/servers/azurite=$AZURITE"
+  [[ ! -e "$target" ]] || return 0
+  echo "fetching Azurite $AZURITE (190 MB)"
+  rm -rf "$target.part"
+  mkdir -p "$target.part"
+  npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$target.part" "azurite@$AZURITE" ||
+    die "npm install azurite@$AZURITE failed; is the npm registry reachable?"
+  mv "$target.part" "$target"
 }
 
 # A Java program with its libraries, for the tests: NAME VERSION GROUP ARTIFACT...
@@ -179,6 +192,7 @@ END
 install_packages
 check_rust
 install_dynamodb_local
+install_azurite
 install_jars kafka "$KAFKA" org.apache.kafka kafka_2.13
 install_jars debezium "$DEBEZIUM" io.debezium debezium-embedded debezium-connector-mongodb
 install_apicurio

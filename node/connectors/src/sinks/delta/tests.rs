@@ -1,11 +1,12 @@
 //! Tests of the delta sink. Other engines read its tables in the tests of whole clusters.
 
+mod buckets;
 mod model;
 mod refusals;
 mod upkeep;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::{Array as _, AsArray as _, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -19,7 +20,6 @@ use super::*;
 use crate::delivery::test_driver::Trial;
 use crate::sinks::SnapshotWatch;
 use crate::sinks::contract::{Target, keeps_the_contract, shard};
-use crate::sinks::store::test_server::Moto;
 use crate::sinks::test_kit::{assert_refused, changes, changes_of, put};
 
 /// A place for tables, and the sink's settings.
@@ -155,37 +155,6 @@ async fn every_shape_keeps_the_contract() {
     for settings in ["", "deletes = 'rewrite'", "shape = 'changes'"] {
         keeps_the_contract(|| Place::new(settings)).await;
     }
-}
-
-#[tokio::test]
-async fn tables_keep_the_contract_on_s3() {
-    let (moto, number) = (Moto::start().await, AtomicU32::new(0));
-    let place = || {
-        Place::new(&format!(
-            "path = 's3://lake/p{}'\nendpoint = 'http://{}'\nallow-http = true\n\
-             access-key = 'test'\nsecret-key = 'test'",
-            number.fetch_add(1, Ordering::Relaxed),
-            moto.address
-        ))
-    };
-    keeps_the_contract(place).await;
-    let place = place();
-    put(
-        &mut place.trial(&shard(1)).await.unwrap(),
-        &changes(1, &[("a", Some("1")), ("b", Some("2"))]),
-    )
-    .await
-    .unwrap();
-    for (epoch, sequence, key) in [(2, 3, "a"), (3, 4, "a")] {
-        put(
-            &mut place.trial(&shard(epoch)).await.unwrap(),
-            &changes(sequence, &[(key, Some("3"))]),
-        )
-        .await
-        .unwrap();
-    }
-    assert_eq!(place.documents("items").await, pairs(&[("a", "3"), ("b", "2")]));
-    assert!(place.node().tables("orders").await.unwrap()[0].published);
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! Tests of the lake in a local folder: the contract, and its own features.
 
+mod buckets;
 mod documented;
 mod forms;
 mod losses;
-mod s3;
 mod shredding;
 
 use std::path::Path;

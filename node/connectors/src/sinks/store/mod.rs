@@ -12,8 +12,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -174,12 +174,11 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<ObjectMeta>> {
         let (folder, offset) = (self.full(folder)?, self.full(offset)?);
-        let mut listed = self.objects.list_with_offset(Some(&folder), &offset).take(limit);
-        let mut found = Vec::new();
-        while let Some(entry) = listed.next().await {
-            found.push(entry.map_err(|error| self.explain("list files of", error))?);
-        }
-        Ok(found)
+        let listed = self.objects.list_with_offset(Some(&folder), &offset);
+        // Some stores ignore the offset, as Azurite does.
+        let later = listed.try_filter(|file| std::future::ready(file.location > offset));
+        let found = later.take(limit).try_collect().await;
+        found.map_err(|error| self.explain("list files of", error))
     }
 
     /// The names of the folders in `folder`.
@@ -265,7 +264,9 @@ fn explain(doing: &str, error: object_store::Error) -> Error {
             (ErrorKind::Config, ": check the sink's table")
         }
         // Listing has no specific error for this.
-        Store::Generic { .. } if code.as_deref() == Some("NoSuchBucket") => {
+        Store::Generic { .. }
+            if matches!(code.as_deref(), Some("NoSuchBucket" | "ContainerNotFound")) =>
+        {
             (ErrorKind::Config, ": the bucket is missing; create it")
         }
         _ => match cause_of(&error) {
@@ -290,7 +291,7 @@ fn is_unimplemented(error: &object_store::Error) -> bool {
     error.to_string().contains("status code: 501")
 }
 
-/// The code in S3's response, for example `NoSuchBucket`. Only the library's text contains it.
+/// The code in the store's response, for example `NoSuchBucket`. Only the library's text contains it.
 fn code_of(error: &object_store::Error) -> Option<String> {
     let text = error.to_string();
     let (_, tail) = text.split_once("<Code>")?;

@@ -1,20 +1,16 @@
 //! Tests of the lake in a bucket.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use tidegate_transport::Files;
 use tokio::process::Command;
 
 use super::*;
 use crate::kit::tls::test_server::{Certificates, TlsServer};
-use crate::sinks::store::test_server::Moto;
+use crate::sinks::store::test_server::{Bucket, Moto};
 
-/// A separate prefix in the bucket `lake`.
-struct Prefix {
-    address: SocketAddr,
-    number: u32,
-}
+/// The settings of a lake with a prefix of its own.
+struct Prefix(toml::Table);
 
 impl Moto {
     fn config(&self, path: &str) -> LakeConfig {
@@ -62,21 +58,43 @@ impl Target for Prefix {
 
 impl Prefix {
     fn config(&self) -> LakeConfig {
-        config(self.address, &format!("s3://lake/some/p{}", self.number))
+        parse("[[sink]]", self.0.clone()).unwrap()
     }
 }
 
 #[tokio::test]
 async fn the_lake_keeps_the_contract_on_s3() {
-    let moto = Moto::start().await;
-    let number = AtomicU32::new(0);
-    contract::keeps_the_contract(|| Prefix {
-        address: moto.address,
-        number: number.fetch_add(1, Ordering::Relaxed),
-    })
-    .await;
-    let checks = moto.config("s3://lake/check").check().await;
+    keeps_the_contract_in(&Bucket::s3().await).await;
+}
+
+#[tokio::test]
+async fn the_lake_keeps_the_contract_on_google() {
+    keeps_the_contract_in(&Bucket::google().await).await;
+}
+
+#[tokio::test]
+async fn the_lake_keeps_the_contract_on_azure() {
+    keeps_the_contract_in(&Bucket::azure().await).await;
+}
+
+async fn keeps_the_contract_in(bucket: &Bucket) {
+    contract::keeps_the_contract(|| Prefix(bucket.place())).await;
+    let checks = Prefix(bucket.place()).config().check().await;
     assert!(checks.iter().all(|check| check.passed), "{checks:?}");
+}
+
+#[tokio::test]
+async fn a_missing_container_and_a_wrong_key_of_azure_say_what_to_do() {
+    let bucket = Bucket::azure().await;
+    let cases =
+        [("path", "az://none@acme/x", "create it"), ("secret-key", "d3Jvbmc=", "not permitted")];
+    for (name, value, advice) in cases {
+        let mut settings = bucket.place();
+        settings.insert(name.to_owned(), value.into());
+        let error = refused(Prefix(settings).config()).await;
+        assert_eq!(error.kind(), ErrorKind::Config, "{error}");
+        assert!(error.to_string().contains(advice), "{error}");
+    }
 }
 
 #[tokio::test]
