@@ -84,9 +84,11 @@ fn run_faults(flags: Flags) -> Outcome<ExitCode> {
     if flags.table {
         extras.parts.push(Extra::Table);
     }
-    // Released versions know neither certificates nor MongoDB.
+    // Released versions know neither certificates, nor MongoDB, nor Delta.
     extras.secured = flags.next.is_none();
-    extras.parts.extend(flags.next.is_none().then_some(Extra::Collection));
+    if flags.next.is_none() {
+        extras.parts.extend([Extra::Collection, Extra::Delta]);
+    }
     let plan = Plan {
         arena: ArenaConfig {
             seed,

@@ -41,17 +41,22 @@ pub(super) fn exports_of(world: &World) -> Vec<&'static str> {
 /// The names of the sinks of each export.
 pub(super) fn sinks_of(world: &World) -> Vec<&'static str> {
     let always = ["lake", "jsonl"].into_iter();
-    let database = world.database.is_some().then_some("postgres");
-    always.chain(database).chain(world.broker.is_some().then_some("kafka")).collect()
+    let optional = [
+        world.database.is_some().then_some("postgres"),
+        world.broker.is_some().then_some("kafka"),
+        world.delta.is_some().then_some("delta"),
+    ];
+    always.chain(optional.into_iter().flatten()).collect()
 }
 
 pub(super) fn sinks(world: &World, export: &str) -> String {
     let folder: &Path = &jsonl_folder(world).join(export);
     let sink = |name: &&str| {
-        let keys = match (*name, &world.database) {
-            ("lake", _) => format!("delay-ms = 2000\n{}", world.bucket.table("faults")),
-            ("postgres", Some(database)) => database.table(),
-            ("kafka", _) => Broker::table(),
+        let keys = match (*name, &world.database, &world.delta) {
+            ("lake", ..) => format!("delay-ms = 2000\n{}", world.bucket.table("faults")),
+            ("postgres", Some(database), _) => database.table(),
+            ("kafka", ..) => Broker::table(),
+            ("delta", _, Some(path)) => format!("delay-ms = 2000\npath = \"{}\"\n", path.display()),
             _ => format!("path = \"{}\"\n", folder.display()),
         };
         format!("[[sink]]\nname = \"{name}\"\nkind = \"{name}\"\n{keys}")

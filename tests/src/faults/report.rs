@@ -39,8 +39,11 @@ impl Run {
     /// `measured` is the date and the commit.
     #[must_use]
     pub fn new(plan: &Plan, done: Done, measured: &str) -> Self {
-        let sinks =
-            [(Extra::Database, ", to a table in PostgreSQL"), (Extra::Broker, ", to Kafka")];
+        let sinks = [
+            (Extra::Database, ", to a table in PostgreSQL"),
+            (Extra::Broker, ", to Kafka"),
+            (Extra::Delta, ", to a Delta table"),
+        ];
         let sinks = sinks.into_iter().filter(|(part, _)| plan.arena.extras.has(*part));
         let setting = Setting {
             measured: measured.to_owned(),

@@ -15,11 +15,12 @@ use tokio::time::sleep;
 use super::arena::Arena;
 use super::exports::{BANK, GENERATED, exports_of, jsonl_folder, sinks_of};
 use crate::Outcome;
+use crate::delta;
 use crate::feed::Received;
 use crate::lake::latest;
 use crate::oracle::{
-    Generated, Items, JsonChange, Ledger, Totals, Versions, bank_in_lake, generated_in_lake,
-    items_in_lake, jsonl, table, table_checkpoints, topic,
+    Generated, Items, JsonChange, Ledger, Totals, Versions, accounts_in, generated_in_lake,
+    items_in, jsonl, table, table_checkpoints, topic,
 };
 use crate::world::{Broker, Database};
 
@@ -45,6 +46,7 @@ struct FinalState {
     /// Copied from the bucket.
     lake: PathBuf,
     jsonl: PathBuf,
+    delta: Option<PathBuf>,
     database: Option<Database>,
     broker: Option<Broker>,
     /// By sink and shard, the sequence that it must have reached.
@@ -109,9 +111,19 @@ pub(super) async fn judge(mut arena: Arena) -> Outcome<Verdict> {
     let lake = world.bucket.copy(copied.path(), "faults").await?;
     let (jsonl, database, broker) =
         (jsonl_folder(&world), world.database.take(), world.broker.take());
-    let (generated, bank) = (generated.finish()?, bank.finish()?);
-    let state =
-        FinalState { generated, bank, accounts, stores, lake, jsonl, database, broker, wanted };
+    let (generated, bank, delta) = (generated.finish()?, bank.finish()?, world.delta.clone());
+    let state = FinalState {
+        generated,
+        bank,
+        accounts,
+        stores,
+        lake,
+        jsonl,
+        delta,
+        database,
+        broker,
+        wanted,
+    };
     let verdict = tokio::task::spawn_blocking(move || state.judge()).await?;
     drop(world);
     verdict
@@ -166,11 +178,14 @@ impl FinalState {
     fn judge(&self) -> Outcome<Verdict> {
         self.bank.judge.balanced()?;
         same("the bank's feed", self.bank.judge.accounts(), &self.accounts)?;
-        same("the bank in the lake", &bank_in_lake(&self.lake, BANK)?, &self.accounts)?;
-        self.generated_in_lake()?;
         for Stored { export, received, written } in &self.stores {
             same(&format!("the feed of {export}"), &received.judge.versions(), written)?;
-            same(&format!("{export} in the lake"), &items_in_lake(&self.lake, export)?, written)?;
+        }
+        let in_lake = generated_in_lake(&self.lake, GENERATED, &self.generated.judge)?;
+        self.documents("lake", &in_lake, &|export| Ok(latest(&self.lake, export)))?;
+        if let Some(root) = &self.delta {
+            let last = delta::sequences(&root.join(GENERATED))?;
+            self.documents("delta", &last, &|export| delta::documents(&root.join(export)))?;
         }
         self.sink("jsonl", &|export, restarts_at, each| {
             jsonl(&self.jsonl.join(export), restarts_at, each)
@@ -217,19 +232,28 @@ impl FinalState {
         self.has_enough(name, &last)
     }
 
-    fn generated_in_lake(&self) -> Outcome<()> {
-        let judge = &self.generated.judge;
-        let in_lake = generated_in_lake(&self.lake, GENERATED, judge)?;
-        self.has_enough("lake", &in_lake)?;
-        let mut documents = BTreeMap::new();
-        for (shard, last) in &in_lake {
+    /// Checks the newest documents of all exports in a sink. `last` is how far it is with each
+    /// generated shard.
+    fn documents(
+        &self,
+        name: &str,
+        last: &BTreeMap<String, u64>,
+        read: &dyn Fn(&str) -> Outcome<BTreeMap<String, Value>>,
+    ) -> Outcome<()> {
+        same(&format!("the bank in {name}"), &accounts_in(read(BANK)?)?, &self.accounts)?;
+        for Stored { export, written, .. } in &self.stores {
+            same(&format!("{export} in {name}"), &items_in(read(export)?)?, written)?;
+        }
+        self.has_enough(name, last)?;
+        let (judge, mut documents) = (&self.generated.judge, BTreeMap::new());
+        for (shard, last) in last {
             for number in 0..=judge.number_of(shard, *last)? {
                 fold(&mut documents, judge.change(shard, number)?);
             }
         }
         let documents = documents.into_iter().map(|(key, document)| as_json(key, &document));
         let documents: Outcome<BTreeMap<_, _>> = documents.collect();
-        same("the documents in the lake", &latest(&self.lake, GENERATED), &documents?)
+        same(&format!("the documents in {name}"), &read(GENERATED)?, &documents?)
     }
 
     /// Fails if a sink has less of a shard than its subscriber, or than a checkpoint says.

@@ -13,7 +13,6 @@ pub use generated::Generated;
 pub use items::{Items, Scribe, Versions};
 pub use memory::Memory;
 pub use sinks::{
-    JsonChange, bank_in_lake, generated_in_lake, items_in_lake, jsonl, table, table_checkpoints,
-    topic,
+    JsonChange, accounts_in, generated_in_lake, items_in, jsonl, table, table_checkpoints, topic,
 };
 pub use watch::{Checkpoints, ClusterView, Watch};

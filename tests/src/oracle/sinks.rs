@@ -13,7 +13,7 @@ use super::generated::Generated;
 use super::items::Versions;
 use crate::Outcome;
 use crate::kafka::Kafka;
-use crate::lake::{latest, select};
+use crate::lake::select;
 use crate::postgres::Postgres;
 
 /// Every change in a lake, in order, with the hash of its content.
@@ -249,40 +249,31 @@ pub fn generated_in_lake(
     Ok(last)
 }
 
-/// The accounts in a lake.
+/// The accounts among the newest documents of a sink, which are by their keys as JSON.
 ///
 /// # Errors
 ///
 /// If a document is not an account.
-///
-/// # Panics
-///
-/// If the lake does not match its manifests.
-pub fn bank_in_lake(root: &Path, export: &str) -> Outcome<Totals> {
+pub fn accounts_in(documents: BTreeMap<String, Value>) -> Outcome<Totals> {
     let mut accounts = Totals::new();
-    for (key, document) in latest(root, export) {
-        let account = Account::read(&document).ok_or("a document in the lake is not an account")?;
+    for (key, document) in documents {
+        let account = Account::read(&document).ok_or("a document in a sink is not an account")?;
         accounts.insert(serde_json::from_str(&key)?, account);
     }
     Ok(accounts)
 }
 
-/// The items in a lake.
+/// As [`accounts_in`], for items.
 ///
 /// # Errors
 ///
 /// If a document is not an item.
-///
-/// # Panics
-///
-/// See [`bank_in_lake`].
-pub fn items_in_lake(root: &Path, export: &str) -> Outcome<Versions> {
+pub fn items_in(documents: BTreeMap<String, Value>) -> Outcome<Versions> {
     let version = |(key, document): (String, Value)| {
-        let version =
-            document["version"].as_u64().ok_or("a document in the lake is not an item")?;
+        let version = document["version"].as_u64().ok_or("a document in a sink is not an item")?;
         Ok((key, version))
     };
-    latest(root, export).into_iter().map(version).collect()
+    documents.into_iter().map(version).collect()
 }
 
 /// Every position file of a folder, with the stem of the files it belongs to.

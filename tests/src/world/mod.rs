@@ -27,7 +27,7 @@ mod table;
 mod tun;
 mod volume;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
@@ -85,6 +85,8 @@ pub enum Extra {
     Database,
     /// There is a Kafka broker beside the bucket.
     Broker,
+    /// There is a folder for Delta tables.
+    Delta,
     /// There is a DynamoDB table beside the document store.
     Table,
     /// There is a MongoDB collection beside the document store.
@@ -114,6 +116,8 @@ pub struct World {
     pub database: Option<Database>,
     /// The broker, if there is one.
     pub broker: Option<Broker>,
+    /// The folder for Delta tables, if there is one.
+    pub delta: Option<PathBuf>,
     /// The table and the collection, if there are any.
     pub stores: Vec<Store>,
     /// Where sinks write files, if not beside the nodes' logs.
@@ -207,6 +211,7 @@ impl World {
             bucket,
             database,
             broker,
+            delta: extras.has(Extra::Delta).then(|| folder.path().join("delta")),
             stores,
             volume: extras.has(Extra::Volume).then(|| Volume::create(folder.path())).transpose()?,
             wires,

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tidegate_tests::cluster::{Cluster, binaries, cluster_lock};
-use tidegate_tests::delta::{engines, query};
+use tidegate_tests::delta::{actions, engines, query};
 use tidegate_tests::documents::Documents;
 use tidegate_tests::setup::Setup;
 
@@ -83,11 +83,7 @@ async fn settle(cluster: &Cluster, store: &Documents, round: &str) {
 
 /// By the entries of its log, without the results of merges.
 fn rows_added(table: &Path) -> u64 {
-    let entry =
-        |version| std::fs::read_to_string(table.join(format!("_delta_log/{version:020}.json")));
-    let text: String = (0..).map_while(|version: u64| entry(version).ok()).collect();
-    let rows = text.lines().filter_map(|line| {
-        let action: Value = line.parse().ok()?;
+    let rows = actions(table).into_iter().filter_map(|action| {
         let stats =
             action["add"]["stats"].as_str().filter(|_| action["add"]["dataChange"] == true)?;
         stats.parse::<Value>().ok()?["numRecords"].as_u64()

@@ -41,7 +41,7 @@ pub(crate) async fn reran_isolated(name: &str) -> bool {
 /// Runs three nodes with one fault of each kind. Panics on a violation.
 pub(crate) async fn run_faults(seed: u64, rate: u32, kinds: Vec<Kind>) -> Done {
     let mut extras = Kind::need(&kinds);
-    extras.parts.push(Extra::Collection);
+    extras.parts.extend([Extra::Collection, Extra::Delta]);
     let arena = ArenaConfig { seed, nodes: 3, rate, extras, binaries: binaries(), next: None };
     let plan = Plan { arena, length: Duration::from_secs(1), kinds, log: |_| {} };
     run(&plan).await.unwrap_or_else(|violation| panic!("{violation:#?}"))
