@@ -66,7 +66,7 @@ pub struct Arena {
     /// The folder of the binaries of another version, if there are any.
     pub next: Option<PathBuf>,
     /// Replaces the certificates of a secured cluster all the time.
-    renewal: Option<Renewal>,
+    pub(super) renewal: Option<Renewal>,
 }
 
 /// The load of the generated export.

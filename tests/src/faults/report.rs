@@ -42,7 +42,7 @@ impl Run {
         let sinks = [
             (Extra::Database, ", to a table in PostgreSQL"),
             (Extra::Broker, ", to Kafka"),
-            (Extra::Delta, ", to a Delta table"),
+            (Extra::Delta, ", to a Delta table (judged by its final rows)"),
         ];
         let sinks = sinks.into_iter().filter(|(part, _)| plan.arena.extras.has(*part));
         let setting = Setting {

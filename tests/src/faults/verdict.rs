@@ -95,14 +95,14 @@ pub(super) async fn judge(mut arena: Arena) -> Outcome<Verdict> {
     let received = stop_writes(&mut arena).await?;
     let sinks = sinks_of(&arena.world).into_iter();
     let wanted = sinks.map(|sink| (sink, required(&arena, sink, &received))).collect();
-    let Arena { mut world, generated, bank, teller, items, watch, .. } = arena;
+    let Arena { mut world, generated, bank, teller, items, watch, renewal, .. } = arena;
     let accounts = teller.stop().await?;
     let mut stores = Vec::new();
     for (store, (scribe, follows)) in world.stores.iter().zip(items) {
         let (received, written) = (follows.finish()?, scribe.stop().await?);
         stores.push(Stored { export: store.export(), received, written });
     }
-    drop(watch);
+    drop((watch, renewal));
     // Killed, so that sinks are read as a crash leaves them.
     for number in 0..world.size() {
         world.cluster.kill(number).await;
