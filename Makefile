@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/tidegate/target
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills fuzz fuzz-redis simulate cluster deps
+.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows fuzz fuzz-redis simulate cluster deps
 
 # Only tests whose names contain this.
 F ?=
@@ -54,7 +54,7 @@ contract: deps ## Run the contract suites of all connectors; C=redis for one
 engines: ## Read Delta tables with DuckDB, ClickHouse and Spark too; installs 2 GB
 	./deploy/install-deps.sh engines
 	cargo build --workspace --bins
-	ENGINES=python,polars,duckdb,clickhouse,spark cargo test --workspace --test end_to_end -- delta::
+	ENGINES=python,polars,duckdb,clickhouse,spark cargo test --workspace --test end_to_end -- delta:: delta_tables
 
 verify: ## Check format, lints, docs and house rules; changes nothing
 	cargo fmt --all --check
@@ -84,6 +84,10 @@ faults: deps ## Inject faults into a cluster; SEED=7 MINUTES=20 FAULTS=F5,F9. Ne
 kills: deps ## Kill and freeze writers of the PostgreSQL and Kafka sinks; KILLS=200 SEED=7
 	cargo build --workspace --bins
 	KILLS=$(KILLS) SEED=$(SEED) cargo test --workspace --tests -- --nocapture ::tests::kills kafka::a_consumer
+
+windows: deps ## Check every window of a bank in every sink, through failovers and moves; MINUTES=10
+	cargo build --workspace --bins
+	MINUTES=$(or $(MINUTES),10) cargo test --workspace --test end_to_end -- --nocapture windows::bank::every
 
 fuzz: deps ## Search for input that breaks a parser; F=dump MINUTES=60, without F all
 	./deploy/fuzz.sh "$(F)" $(MINUTES)

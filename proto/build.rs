@@ -7,6 +7,9 @@ use std::{env, fs};
 use prost::Message as _;
 
 const ROOT: &str = "proto";
+/// Messages that are also written as JSON: in manifests, and by the command line.
+const JSON: [&str; 6] =
+    ["Counts", "Lineage", "Publication", "Window", "WindowEntry", "WindowShard"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut files = Vec::new();
@@ -20,10 +23,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     fs::write(out.join("tidegate.bin"), descriptors.encode_to_vec())?;
     // `Bytes` fields share the buffer that a message was decoded from.
-    tonic_prost_build::configure()
+    let with_json = JSON.iter().fold(tonic_prost_build::configure(), |builder, name| {
+        let derived = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
+        builder.type_attribute(format!(".tidegate.v1.{name}"), derived)
+    });
+    with_json
         .bytes(".")
         .btree_map(".")
         .boxed(".tidegate.v1.Change.details")
+        .boxed(".tidegate.v1.Progress.cut")
+        .boxed(".tidegate.v1.Progress.tally")
         .codec_path("crate::wire::ReservingCodec")
         .type_attribute(".tidegate.v1.ShardId", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)?;

@@ -9,7 +9,7 @@ use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcomma
 
 use crate::commands::{
     access, apply, audit, cert, cluster, context, docs, doctor, export, feed, gap, node, position,
-    schema, shard, sink, snapshot, status, token,
+    schema, shard, sink, snapshot, status, token, window,
 };
 use crate::connect::Endpoints;
 use crate::contexts::{self, Context, Contexts};
@@ -234,6 +234,9 @@ pub(crate) enum Command {
     /// Schemas: the fields and types that were seen in each collection
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
+    /// Windows: an export as of a moment, in all shards and sinks
+    #[command(subcommand)]
+    Window(window::WindowCommand),
     /// Sinks: where an export's changes are delivered
     #[command(subcommand)]
     Sink(sink::SinkCommand),

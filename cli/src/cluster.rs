@@ -258,9 +258,9 @@ impl Cluster {
         Ok(answer.await?.schemas)
     }
 
-    /// The Delta tables of an export's sinks.
-    pub(crate) async fn tables(&mut self, export: &str) -> Result<Vec<Table>> {
-        let request = || ListTablesRequest { export: export.to_owned() };
+    /// The Delta tables of an export's sinks; unless `at` is empty, as of that window.
+    pub(crate) async fn tables(&mut self, export: &str, at: &str) -> Result<Vec<Table>> {
+        let request = || ListTablesRequest { export: export.to_owned(), at: at.to_owned() };
         let answer = self.endpoints.ask(|it| async { catalog(it).list_tables(request()).await });
         Ok(answer.await?.tables)
     }

@@ -33,6 +33,11 @@ impl Hybrid {
         first
     }
 
+    /// Moves on to `wall_ms` if it is behind that, and returns its time in milliseconds.
+    pub(crate) fn advance(&self, wall_ms: i64) -> i64 {
+        (self.take(0, wall_ms) >> COUNTER_BITS).cast_signed()
+    }
+
     /// Makes all further stamps later than `clock`.
     pub fn observe(&self, clock: u64) {
         let mut next = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

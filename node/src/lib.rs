@@ -28,5 +28,6 @@ pub mod telemetry;
 #[path = "../connectors/src/test_settings.rs"]
 mod test_settings;
 pub mod watchdog;
+mod windows;
 
 pub use old_paths::*;

@@ -15,6 +15,7 @@ use tidegate_proto::v1::catalog_server::CatalogServer;
 use tidegate_proto::v1::exchange_server::Exchange as _;
 use tidegate_proto::v1::feed_server::{Feed as _, FeedServer};
 use tidegate_proto::v1::raft_server::RaftServer;
+use tidegate_proto::v1::windows_server::WindowsServer;
 use tidegate_proto::v1::{Export, Shard, ShardId};
 use tidegate_raft_store::State;
 use tokio::runtime::Handle;
@@ -24,6 +25,7 @@ use crate::access::{self, Access};
 use crate::api::admin::{self, AdminService};
 use crate::api::catalog::CatalogService;
 use crate::api::feed::FeedService;
+use crate::api::windows::WindowsService;
 use crate::clock::{self, Hybrid};
 use crate::cluster::placement;
 use crate::cluster::{Boot, Control, RaftService};
@@ -38,6 +40,7 @@ use crate::supervisor::{self, SupervisorHandle};
 use crate::task::{Tasks, WorkThreads};
 use crate::telemetry;
 use crate::watchdog::Watchdog;
+use crate::windows;
 
 /// How long a shutdown waits for readers and writers to drain.
 const DRAIN_WAIT: Duration = Duration::from_secs(20);
@@ -192,6 +195,7 @@ async fn services(
         .add_service(raft)
         .add_service(AdminServer::new(admin))
         .add_service(CatalogServer::new(CatalogService(control.clone())))
+        .add_service(WindowsServer::new(WindowsService(context.clone())))
         .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }
 
@@ -207,6 +211,7 @@ fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {
     tasks.spawn("reach", roles::run_reach(context.clone()));
     tasks.spawn("schema counts", roles::schemas::run_counts(context.clone()));
     tasks.spawn("set aside", delivery::run_set_aside(context.clone()));
+    tasks.spawn("windows", windows::run(context.clone()));
     let (spool, cluster) = (Arc::clone(&context.spool), control.clone());
     let mut retentions = Retentions::new();
     let keep = move |shard| keep(&cluster, shard, &mut retentions);

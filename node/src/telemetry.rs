@@ -36,6 +36,8 @@ const DELIVERED_BYTES: &str = "tidegate_delivered_bytes_total";
 /// Seconds from capture until durable at the sink; of a change that waits, its age so far.
 /// Labels: export, sink.
 const DELIVERY_LAG: &str = "tidegate_delivery_lag_seconds";
+/// Seconds from when a window was sealed until a sink had published it. Labels: export, sink.
+const PUBLISH_LAG: &str = "tidegate_window_publish_seconds";
 /// Bytes sent to feed subscribers. Labels: export.
 const FED_BYTES: &str = "tidegate_feed_bytes_total";
 /// Bytes of batches that came from another region, as sent. Labels: from.
@@ -152,6 +154,7 @@ fn describe() {
         Unit::Seconds,
         "from capture until durable at the sink; of changes that wait, their age so far"
     );
+    describe_histogram!(PUBLISH_LAG, Unit::Seconds, "from sealing a window until it is published");
     describe_counter!(FED_BYTES, Unit::Bytes, "bytes sent to feed subscribers");
     describe_counter!(REGION_SENT, Unit::Bytes, "batches from another region, as sent");
     describe_counter!(REGION_RAW, Unit::Bytes, "batches from another region, uncompressed");
@@ -209,6 +212,11 @@ pub fn delivered(export: &str, sink: &str, records: u64, bytes: u64, lag_ms: i64
     counter!(DELIVERED_BYTES, &labels).increment(bytes);
     let lag_ms = u32::try_from(lag_ms.max(0)).unwrap_or(u32::MAX);
     histogram!(DELIVERY_LAG, &labels).record(f64::from(lag_ms) / 1000.0);
+}
+
+pub(crate) fn published(export: &str, sink: &str, lag_ms: i64) {
+    let lag = Duration::from_millis(lag_ms.max(0).cast_unsigned());
+    histogram!(PUBLISH_LAG, "export" => export.to_owned(), "sink" => sink.to_owned()).record(lag);
 }
 
 /// The source of `export` will delete what is to be read next in `left`.

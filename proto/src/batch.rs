@@ -11,6 +11,7 @@ use crate::document::content_hash;
 use crate::frame::{Codec, Frame};
 use crate::ids::{Epoch, Sequence};
 use crate::v1::{Change, ChangeBatch, Details, Novelty, Operation, Progress, Rewound};
+use crate::window::Counter;
 
 /// A change to push into a [`BatchBuilder`], which copies all of it.
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +109,7 @@ struct Entry {
     details: Range<usize>,
     content_hash: [u8; 16],
     committed_ms: i64,
+    looked_up: bool,
 }
 
 /// A change in a builder, as the merge step and the key index see it.
@@ -155,6 +157,7 @@ impl BatchBuilder {
             details: 0..0,
             content_hash,
             committed_ms: draft.committed_ms,
+            looked_up: false,
         });
     }
 
@@ -163,7 +166,7 @@ impl BatchBuilder {
         let Some(entry) = self.entries.last_mut() else { return };
         let from = self.arena.len();
         details.encode_raw(&mut self.arena);
-        entry.details = from..self.arena.len();
+        (entry.details, entry.looked_up) = (from..self.arena.len(), details.looked_up);
     }
 
     /// Inserts a change before the others, which takes time proportional to their number.
@@ -199,6 +202,13 @@ impl BatchBuilder {
     /// The changes, in order.
     pub fn pending(&self) -> impl Iterator<Item = Pending<'_>> {
         self.entries.iter().map(|entry| self.view(entry))
+    }
+
+    /// Counts the changes, the first of which gets the sequence `first`.
+    pub fn count(&self, first: Sequence, counter: &mut Counter) {
+        for (sequence, entry) in (first.0..).zip(&self.entries) {
+            counter.add(sequence, self.view(entry), entry.committed_ms, entry.looked_up);
+        }
     }
 
     /// Names a version of each collection's schema; 0 for none. Call it after the last document.

@@ -17,6 +17,7 @@ mod progress; // adding up progress
 pub mod schema; // adding to a schema
 mod shard; // methods of `Shard`
 mod token; // positions in a feed
+pub mod window; // counts and hashes of windows
 mod wire; // encoding of gRPC messages
 
 pub use batch::{BatchBuilder, Draft, Pending, Stamp, Told};

@@ -9,8 +9,8 @@ const MARKED_MAX: usize = 32;
 
 /// Adds `delta`, in which only what has changed is set, to `total`.
 ///
-/// - The stream position, the state of the snapshot and each chunk are replaced if the
-///   delta has them. An ended stream stays ended.
+/// - The stream position, the state of the snapshot, each chunk, the last cut and the tally are
+///   replaced if the delta has them. An ended stream stays ended.
 /// - A snapshot that is over has no chunks. A higher round drops the chunks of the previous
 ///   one.
 /// - Of the positions that an operator set, the latest is kept; of the gaps whose marks are
@@ -42,6 +42,12 @@ pub fn absorb(total: &mut Progress, delta: &Progress) {
     }
     if delta.snapshot != SnapshotState::Unspecified as i32 {
         total.snapshot = delta.snapshot;
+    }
+    if delta.cut.is_some() {
+        total.cut.clone_from(&delta.cut);
+    }
+    if delta.tally.is_some() {
+        total.tally.clone_from(&delta.tally);
     }
     total.ended |= delta.ended;
     total.position_set = total.position_set.max(delta.position_set);
@@ -161,6 +167,7 @@ mod tests {
                 round: 0,
                 position_set,
                 marked: marked.into_iter().collect(),
+                ..Progress::default()
             },
         )
     }

@@ -56,6 +56,9 @@ pub(crate) enum Row {
     /// One per collection, deleted with its export. Key: tag, export u64, number u64.
     /// Value: `Schema`.
     Schema(u64, u64),
+    /// One per sealed window, deleted when it is old. Key: tag, export u64, number u64.
+    /// Value: `WindowEntry`.
+    Window(u64, u64),
 }
 
 const FORMAT: u8 = 0x00;
@@ -73,6 +76,7 @@ const GAP: u8 = 0x24;
 const GRANT: u8 = 0x25;
 const AUDIT: u8 = 0x26;
 const SCHEMA: u8 = 0x27;
+const WINDOW: u8 = 0x28;
 
 /// The end of the log entries, exclusive.
 pub(crate) const LOG_END: [u8; 1] = [LOG + 1];
@@ -104,6 +108,9 @@ impl Key {
             Self::Row(Row::Schema(export, number)) => {
                 join(SCHEMA, &[&export.to_be_bytes(), &number.to_be_bytes()])
             }
+            Self::Row(Row::Window(export, number)) => {
+                join(WINDOW, &[&export.to_be_bytes(), &number.to_be_bytes()])
+            }
         }
     }
 
@@ -128,9 +135,10 @@ impl Key {
                 let (head, tail) = rest.split_at_checked(SHARD_BYTES)?;
                 return Some(Self::Row(Row::Gap(shard(head)?, number(tail)?)));
             }
-            SCHEMA => {
+            SCHEMA | WINDOW => {
                 let (export, tail) = rest.split_at_checked(8)?;
-                return Some(Self::Row(Row::Schema(number(export)?, number(tail)?)));
+                let row = if tag == SCHEMA { Row::Schema } else { Row::Window };
+                return Some(Self::Row(row(number(export)?, number(tail)?)));
             }
             _ => return None,
         };
@@ -157,6 +165,7 @@ impl fmt::Display for Key {
             Self::Row(Row::Grant(id)) => write!(f, "grant {id}"),
             Self::Row(Row::Audit(number)) => write!(f, "entry {number} of the audit trail"),
             Self::Row(Row::Schema(id, number)) => write!(f, "schema {number} of export {id}"),
+            Self::Row(Row::Window(id, number)) => write!(f, "window {number} of export {id}"),
         }
     }
 }

@@ -30,7 +30,7 @@ pub use error::{StoreError, StoreErrorKind};
 pub use handle::StateHandle;
 pub use log::LogStore;
 pub use machine::{SnapshotBuilder, StateMachine};
-pub use state::{LEVEL, State, gathers};
+pub use state::{LEVEL, Standing, State, gathers};
 pub use store::RaftStore;
 pub use tidegate_proto::absorb;
 pub use types::{Answer, COMMAND_VERSION, Peer, Proposal, TypeConfig};

@@ -42,13 +42,26 @@ pub fn engines() -> Vec<String> {
 /// If the engine is missing or fails.
 #[must_use]
 pub fn query(cluster: &Cluster, export: &str, engine: &str, queries: &[&str]) -> Vec<Answer> {
+    query_at(cluster, export, engine, "", queries)
+}
+
+/// As [`query`]; unless `at` is empty, at that window.
+#[must_use]
+pub fn query_at(
+    cluster: &Cluster,
+    export: &str,
+    engine: &str,
+    at: &str,
+    queries: &[&str],
+) -> Vec<Answer> {
     let tables = cluster.json(&["sink", "sql", export]);
     let locations = tables["tables"].as_array().into_iter().flatten().filter_map(|table| {
         Some((table["duckdb"].as_str()?.split('"').nth(1)?.to_owned(), table["location"].clone()))
     });
     let known = if engine == "clickhouse" { "duckdb" } else { engine };
-    let script =
-        cluster.cli(&["sink", "sql", export, "--engine", known, "--output", "table"]).stdout;
+    let mut arguments = vec!["sink", "sql", export, "--engine", known, "--output", "table"];
+    arguments.extend(["--at", at].into_iter().filter(|_| !at.is_empty()));
+    let script = cluster.cli(&arguments).stdout;
     let (script, locations) = (String::from_utf8_lossy(&script), locations.collect::<Map<_, _>>());
     let request = json!({ "script": script, "locations": locations, "queries": queries });
     ask(engine, cluster.folder(), &request)

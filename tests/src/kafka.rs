@@ -59,6 +59,8 @@ pub struct Kafka {
 pub struct Consumed {
     /// Where it is.
     pub partition: i32,
+    /// Within its partition.
+    pub offset: i64,
     /// Empty if it has none.
     pub key: String,
     /// `None` for a tombstone.
@@ -170,6 +172,12 @@ impl Kafka {
         &self.address
     }
 
+    /// The folder with one folder for each partition.
+    #[must_use]
+    pub fn data(&self) -> PathBuf {
+        self.file("data")
+    }
+
     /// Settings of a client of it.
     #[must_use]
     pub fn client(&self) -> ClientConfig {
@@ -272,6 +280,7 @@ fn consumed(record: &BorrowedMessage<'_>) -> Consumed {
     let headers = record.headers().into_iter().flat_map(|headers| headers.iter());
     Consumed {
         partition: record.partition(),
+        offset: record.offset(),
         key: record.key().map(text).unwrap_or_default(),
         value: record.payload().map(text),
         headers: headers

@@ -38,7 +38,7 @@ const RANKS: [(&str, &[&[&str]]); 2] = [
             &["log"],
             &["roles"],
             &["copies"],
-            &["capture", "delivery"],
+            &["capture", "delivery", "windows"],
             &["supervisor"],
             &["api", "simulation"],
             &["server"],

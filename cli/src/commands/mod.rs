@@ -22,6 +22,7 @@ pub(crate) mod snapshot;
 pub(crate) mod status;
 mod steps;
 pub(crate) mod token;
+pub(crate) mod window;
 
 pub use self::docs::read_file_of_documents;
 
@@ -53,6 +54,7 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         Command::Cluster(command) => cluster::run(command, cluster()?, &common).await,
         Command::Snapshot(command) => snapshot::run(command, cluster()?, &common).await,
         Command::Schema(command) => schema::run(command, cluster()?, common.output).await,
+        Command::Window(command) => window::run(command, common.nodes()?, common.output).await,
         Command::Sink(command) => sink::run(command, cluster()?, common.output).await,
         Command::Feed(command) => feed::run(command, &common).await,
         Command::Gap(command) => gap::run(command, cluster()?, common.output).await,

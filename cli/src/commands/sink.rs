@@ -5,6 +5,7 @@ use serde::Serialize;
 use tidegate_proto::v1::Table;
 
 use crate::cluster::Cluster;
+use crate::commands::window;
 use crate::failure::{Failure, Result};
 use crate::output::{self, Format};
 
@@ -14,6 +15,7 @@ pub(crate) enum SinkCommand {
     #[command(after_help = "Examples:
   tidegate sink sql orders
   tidegate sink sql orders --engine duckdb > views.sql
+  tidegate sink sql orders --at 2027-03-24         # all tables as of that midnight, UTC
 
 For a bucket, give the engine its own credentials, region and endpoint.")]
     Sql {
@@ -25,6 +27,10 @@ For a bucket, give the engine its own credentials, region and endpoint.")]
         /// Only the tables of this sink
         #[arg(long)]
         sink: Option<String>,
+        /// Open all tables at the last window that was cut by then: now, a date, a time such as
+        /// "2027-03-24 09:00" (UTC unless it has an offset), or the number of a window
+        #[arg(long, value_name = "TIME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        at: Option<String>,
     },
 }
 
@@ -50,6 +56,10 @@ struct TableView {
     location: String,
     published: bool,
     deletion_vectors: bool,
+    /// With `--at`: the version that is opened, its window, and the time of the cut.
+    version: Option<u64>,
+    window: Option<u64>,
+    window_ms: Option<i64>,
     duckdb: String,
     spark: String,
     polars: String,
@@ -58,7 +68,7 @@ struct TableView {
 
 /// Runs a `tidegate sink` command.
 pub(crate) async fn run(command: SinkCommand, mut cluster: Cluster, format: Format) -> Result<()> {
-    let SinkCommand::Sql { export, engine, sink } = command;
+    let SinkCommand::Sql { export, engine, sink, at } = command;
     let known = cluster.export(&export).await?.sinks;
     let is_wanted = |name: &String| sink.as_ref().is_none_or(|only| only == name);
     if !known.iter().any(|it| it.kind == "delta" && is_wanted(&it.name)) {
@@ -66,10 +76,17 @@ pub(crate) async fn run(command: SinkCommand, mut cluster: Cluster, format: Form
             "export \"{export}\" has no such sink with kind = \"delta\"; only those have tables to open"
         )));
     }
-    let mut tables = cluster.tables(&export).await?;
+    let mut tables = cluster.tables(&export, at.as_deref().unwrap_or_default()).await?;
     tables.retain(|table| is_wanted(&table.sink));
     if tables.is_empty() {
         output::note("there are no tables yet: the first changes are written within `delay-ms`");
+    }
+    for tables in tables.chunk_by(|a, b| a.sink == b.sink).filter(|_| at.is_some()) {
+        let Table { sink, window, window_ms, .. } = &tables[0];
+        output::note(&format!(
+            "sink {sink}: window {window}, cut at {} UTC",
+            window::moment(*window_ms)
+        ));
     }
     for table in tables.iter().filter(|table| !table.published) {
         output::note(&format!("{} appears when the snapshot is complete", table.location));
@@ -108,16 +125,26 @@ fn view(name: &str, table: &Table) -> TableView {
     // JSON's strings are Python's too.
     let (sql, python) = (url.replace('\'', "''"), serde_json::Value::from(url.as_str()));
     let hadoop = hadoop.replace('`', "``");
+    let at = |before: &str| table.version.map(|it| format!("{before}{it}")).unwrap_or_default();
+    let (named, of_duckdb, of_spark) =
+        (at(", version="), at(", version := "), at(" VERSION AS OF "));
     TableView {
+        version: table.version,
+        window: table.version.map(|_| table.window),
+        window_ms: table.version.map(|_| table.window_ms),
         sink: table.sink.clone(),
         name: table.name.clone(),
         location: location.clone(),
         published: table.published,
         deletion_vectors: table.deletion_vectors,
-        duckdb: format!("CREATE OR REPLACE VIEW \"{name}\" AS FROM delta_scan('{sql}');"),
-        spark: format!("CREATE OR REPLACE TEMP VIEW `{name}` AS SELECT * FROM delta.`{hadoop}`;"),
-        polars: format!("tables[\"{name}\"] = pl.scan_delta({python})"),
-        python: format!("tables.register(\"{name}\", DeltaTable({python}))"),
+        duckdb: format!(
+            "CREATE OR REPLACE VIEW \"{name}\" AS FROM delta_scan('{sql}'{of_duckdb});"
+        ),
+        spark: format!(
+            "CREATE OR REPLACE TEMP VIEW `{name}` AS SELECT * FROM delta.`{hadoop}`{of_spark};"
+        ),
+        polars: format!("tables[\"{name}\"] = pl.scan_delta({python}{named})"),
+        python: format!("tables.register(\"{name}\", DeltaTable({python}{named}))"),
     }
 }
 

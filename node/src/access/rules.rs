@@ -65,6 +65,17 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
         "tidegate.v1.Catalog",
         &[("ListSchemas", Rule::Role(Operator)), ("ListTables", Rule::Role(Viewer))],
     ),
+    (
+        "tidegate.v1.Windows",
+        &[
+            ("ListWindows", Rule::Role(Viewer)),
+            ("GetWindow", Rule::Role(Viewer)),
+            ("CutWindow", Rule::Role(Operator)),
+            ("LeaveOutShard", Rule::Role(Operator)),
+            // It reads all of a window from every sink.
+            ("VerifyWindow", Rule::Role(Operator)),
+        ],
+    ),
     ("tidegate.v1.Feed", &[("Subscribe", Rule::Feed)]),
     ("tidegate.v1.Exchange", &[("Fetch", Rule::Node)]),
     (

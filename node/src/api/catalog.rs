@@ -1,7 +1,7 @@
 //! The `Catalog` service: the schemas of exports, and their tables.
 
 use tidegate_connectors::schema::{Break, Column, Contract};
-use tidegate_connectors::sinks;
+use tidegate_connectors::sinks::{self, Wanted};
 use tidegate_proto::v1::catalog_server::Catalog;
 use tidegate_proto::v1::{
     Export, ListSchemasRequest, ListSchemasResponse, ListTablesRequest, ListTablesResponse, Schema,
@@ -10,8 +10,10 @@ use tidegate_proto::v1::{
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::api::admin::names;
+use crate::api::windows::no_windows;
 use crate::cluster::{Control, status};
 use crate::config::ExportSpec;
+use crate::windows::sink_of;
 
 /// Answers from the state of one node.
 #[derive(Clone, Debug)]
@@ -37,17 +39,34 @@ impl Catalog for CatalogService {
         &self,
         request: Request<ListTablesRequest>,
     ) -> Result<Response<ListTablesResponse>, Status> {
-        let name = request.into_inner().export;
-        let text = self.0.read(|state| names::export(state, &name).map(|it| it.spec.clone()))?;
-        let listed = async {
-            let mut tables = Vec::new();
-            for sink in ExportSpec::parse(&text)?.sinks()? {
-                let found = sinks::parse(&sink)?.settings().tables(&name).await?;
-                tables.extend(found.into_iter().map(|it| Table { sink: sink.name.clone(), ..it }));
-            }
-            Ok(ListTablesResponse { tables })
-        };
-        listed.await.map(Response::new).map_err(|error| status(&error))
+        let ListTablesRequest { export: name, at } = request.into_inner();
+        let export = self.0.read(|state| names::export(state, &name).cloned())?;
+        let wanted = (!at.is_empty())
+            .then(|| at.parse::<Wanted>())
+            .transpose()
+            .map_err(Status::invalid_argument)?;
+        if wanted.is_some() && export.windowing.is_none() {
+            return Err(no_windows(&name));
+        }
+        let (failed, mut tables) = (|error| status(&error), Vec::new());
+        for sink in ExportSpec::parse(&export.spec).and_then(|it| it.sinks()).map_err(failed)? {
+            let config = sinks::parse(&sink).map_err(failed)?;
+            let found = match wanted {
+                Some(wanted) => {
+                    config
+                        .settings()
+                        .tables_at(&sink_of(&self.0, &export, &sink.name), wanted)
+                        .await
+                }
+                None => config.settings().tables(&name).await.map(Some),
+            };
+            let none = || {
+                Status::not_found(format!("sink {} has published no window up to {at}", sink.name))
+            };
+            let found = found.map_err(failed)?.ok_or_else(none)?;
+            tables.extend(found.into_iter().map(|it| Table { sink: sink.name.clone(), ..it }));
+        }
+        Ok(Response::new(ListTablesResponse { tables }))
     }
 }
 

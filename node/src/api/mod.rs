@@ -3,3 +3,4 @@
 pub mod admin; // status and control, for operators
 pub(crate) mod catalog; // schemas and tables
 pub mod feed; // an export's changes, for subscribers
+pub(crate) mod windows;

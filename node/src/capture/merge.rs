@@ -3,16 +3,20 @@
 //! Does not wait, and reads neither sources nor the cluster: the reader hands over batches and
 //! pages, and whatever may pass is appended.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+mod pending;
+mod tally;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tidegate_connectors::delivery::{Added, Window};
+use tidegate_connectors::delivery::Added;
 use tidegate_connectors::error::Result;
 use tidegate_connectors::sources::Read;
 use tidegate_proto::v1::{Progress, Rewound, Scope, SnapshotState};
 use tidegate_proto::{BatchBuilder, Codec, Epoch, Sequence, Stamp};
 use tidegate_raft_store::absorb;
 
+pub(crate) use self::pending::Pending;
 use crate::capture::restart::Restart;
 use crate::capture::snapshot::rounds::covers;
 use crate::capture::snapshot::sweep::Sweep;
@@ -37,35 +41,6 @@ pub(crate) struct Owner {
     pub(crate) sweeps: bool,
 }
 
-/// Batches that are captured but not safe yet. Clones share them: the merge adds batches, another
-/// task removes what has become safe.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Pending(Arc<Mutex<Window>>);
-
-impl Pending {
-    /// The number of batches.
-    pub(crate) fn len(&self) -> usize {
-        self.window().len()
-    }
-
-    /// Removes everything up to `safe`, and reports what was captured with that, if anything.
-    /// Reports stay in order, whichever task makes them.
-    pub(crate) fn report_safe(&self, safe: Sequence, report: impl FnOnce(Sequence, Added)) {
-        let mut window = self.window();
-        if let Some((upto, added)) = window.durable(safe) {
-            report(upto, added);
-        }
-    }
-
-    fn push(&self, last: Sequence, added: Added) {
-        self.window().push(last, added);
-    }
-
-    fn window(&self) -> MutexGuard<'_, Window> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The merge of one shard under one owner.
 ///
 /// A stream change always passes. A row passes once the stream has passed the moment at which the
@@ -79,6 +54,8 @@ pub(crate) struct Merge {
     pending: Pending,
     waiting: WaitingPages,
     sweep: Option<Sweep>,
+    /// It keeps a tally.
+    counts: bool,
 }
 
 /// What the next batch must carry besides its changes. Does no I/O.
@@ -132,6 +109,7 @@ impl Merge {
             pending: Pending::default(),
             waiting: WaitingPages::default(),
             sweep: None,
+            counts: false,
         };
         // The reader that appended these can no longer report them.
         merge.pending.push(merge.last(), unrecorded.whole());
@@ -342,6 +320,7 @@ impl Merge {
     fn append(&mut self, out: &BatchBuilder, delta: &Progress, touch: bool) -> Result<()> {
         let now = clock::now_ms();
         let records = out.len() as u64;
+        let delta = &Progress { tally: self.tally_with(out), ..delta.clone() };
         let (carried, rewound) = self.carry.take(delta);
         let stamp = Stamp {
             epoch: self.owner.epoch,

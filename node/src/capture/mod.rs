@@ -6,6 +6,7 @@
 //!   chunk tasks ───┘
 //! ```
 
+mod cuts; // the marks of cuts
 mod documents; // a source's access to what was captured
 pub(crate) mod gaps; // history that a source no longer has
 pub(crate) mod merge; // snapshot rows and changes in one order

@@ -12,20 +12,21 @@ use tidegate_connectors::kit::OwnedTask;
 use tidegate_connectors::memory::Account;
 use tidegate_connectors::schema::Schemas;
 use tidegate_connectors::sources::{ChangeStream, Loss, Read, Rows};
-use tidegate_proto::v1::{GapKind, ShardId, ShardSpec};
+use tidegate_proto::v1::{GapKind, Shard, ShardId, ShardSpec};
 use tidegate_proto::{BatchBuilder, Epoch, Sequence};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::anchor::anchor;
+use crate::capture::cuts::{Cuts, READ_WAIT_MAX};
 use crate::capture::documents::Documents;
 use crate::capture::gaps::losses::Losses;
 use crate::capture::gaps::mark::mark;
 use crate::capture::gaps::position;
 use crate::capture::merge::{Merge, Owner, Pending};
 use crate::capture::pace::Pace;
-use crate::capture::restart::restart;
+use crate::capture::restart::{Restart, restart};
 use crate::capture::snapshot::chunks::{ChunkLimits, Chunks};
 use crate::capture::snapshot::give_way::GiveWay;
 use crate::capture::snapshot::rounds;
@@ -83,7 +84,7 @@ pub(crate) async fn run(
         begins: due.then_some(assignment.round),
         sweeps: shard.sweeps,
     };
-    let mut merge = Merge::begin(restarted, owner, Arc::clone(&context.clock))?;
+    let mut merge = begin(&context, &job, &shard, restarted, owner)?;
     if canceled {
         merge.cancel(assignment.round)?;
     }
@@ -102,6 +103,7 @@ pub(crate) async fn run(
     let traits = job.source.traits();
     let (control, epoch) = (context.control.clone(), assignment.epoch);
     let mut reader = Reader {
+        cuts: job.spec.window().map(|_| Cuts::new(control.clone(), id)),
         losses: Losses::new(control, Arc::clone(&log), epoch, &job),
         context,
         memory,
@@ -120,6 +122,22 @@ pub(crate) async fn run(
         Err(error) if reader.gone => reader.skip_loss(&job, &spec, &error).await,
         outcome => outcome,
     }
+}
+
+fn begin(
+    context: &Context,
+    job: &Job,
+    shard: &Shard,
+    restarted: Restart,
+    owner: Owner,
+) -> Result<Merge> {
+    let recorded_ms = shard.captured.as_ref().map_or(0, |at| at.committed_ms);
+    let newest_ms = recorded_ms.max(restarted.unrecorded.committed_ms);
+    let mut merge = Merge::begin(restarted, owner, Arc::clone(&context.clock))?;
+    if job.spec.window().is_some() {
+        merge.keep_tally(newest_ms)?;
+    }
+    Ok(merge)
 }
 
 /// Reports batches as captured once they are safe.
@@ -147,6 +165,8 @@ struct Reader {
     /// Decides when the snapshot waits for the stream.
     give_way: GiveWay,
     losses: Losses,
+    /// `None` without windows.
+    cuts: Option<Cuts>,
     /// The snapshot is paused.
     paused: bool,
     /// The source no longer has the next changes.
@@ -310,7 +330,7 @@ impl Reader {
         &mut self,
         stream: &mut dyn ChangeStream,
         out: &mut BatchBuilder,
-        wait: Duration,
+        mut wait: Duration,
     ) -> Result<()> {
         if self.merge.progress().ended {
             tokio::time::sleep(wait).await;
@@ -319,6 +339,10 @@ impl Reader {
         let most = self.pace.portion(out.len(), out.bytes(), self.context.limits.batch_bytes);
         let bytes = self.memory.room(BATCH_MIN.min(most as u64), most as u64);
         out.clear();
+        if let Some(cuts) = &mut self.cuts {
+            cuts.listen(&self.merge, stream);
+            wait = wait.min(READ_WAIT_MAX);
+        }
         let read = stream.read(out, usize::try_from(bytes).unwrap_or(most), wait).await;
         let mut read = read.map_err(|error| self.note_gone(error))?;
         // It may be a slice of a larger message, which would stay in memory with it.
@@ -330,7 +354,14 @@ impl Reader {
             gaps.push(self.losses.record(loss, stream.collection_of(loss)).await?);
         }
         mark(out, &gaps)?;
-        self.merge.take_stream(out, read, gaps.iter().map(|gap| gap.number).collect())
+        self.mark_cut(stream, false)?;
+        self.merge.take_stream(out, read, gaps.iter().map(|gap| gap.number).collect())?;
+        self.mark_cut(stream, true)
+    }
+
+    fn mark_cut(&mut self, stream: &mut dyn ChangeStream, is_appended: bool) -> Result<()> {
+        let Some(cuts) = &mut self.cuts else { return Ok(()) };
+        cuts.mark_if_due(&mut self.merge, stream, is_appended)
     }
 
     /// Takes the pages that are ready; true when there will be no more.

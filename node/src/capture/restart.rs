@@ -49,7 +49,12 @@ pub(crate) async fn restart(context: &Context, shard: &Shard, epoch: Epoch) -> R
         let known = context.control.read(|state| {
             under(state, id, epoch).map(|_| recorded(state.gaps_of(id), &captured))
         })?;
-        let unrecorded = unrecorded(&log, &known)?;
+        let mut unrecorded = unrecorded(&log, &known)?;
+        // The report of this owner's last mark may still be on its way.
+        let tail = log.tail();
+        if let Some(mark) = tail.progress.cut.filter(|_| log.owned_under(epoch)) {
+            unrecorded.progress.cut = Some(mark);
+        }
         log.take_over(epoch, (next, unrecorded.progress.clone()), others)?;
         log.set_stable(Sequence(captured.sequence));
         follow_log(&context.clock, &log);

@@ -8,6 +8,8 @@ use tidegate_connectors::kit::explain;
 use tidegate_connectors::schema::Contract;
 use tidegate_connectors::sinks::SinkSpec;
 
+use crate::config::window::WindowConfig;
+
 /// Sinks of an export.
 const SINKS_MAX: usize = 16;
 /// The lower bound of [`RetentionConfig::behind_bytes`].
@@ -48,6 +50,7 @@ pub struct ExportSpec {
     pub regions: RegionsConfig,
     #[serde(default)]
     schema: Contract,
+    window: Option<WindowConfig>,
 }
 
 /// How the rows that are already in the source are read.
@@ -217,6 +220,11 @@ impl ExportSpec {
     #[must_use]
     pub fn contract(&self) -> &Contract {
         &self.schema
+    }
+
+    /// The `[window]` table, if there is one.
+    pub(crate) fn window(&self) -> Option<WindowConfig> {
+        self.window
     }
 
     /// The source's `kind`.

@@ -2,7 +2,7 @@
 
 /// Table, setting, and the first level that knows it: a node below that level would refuse
 /// the whole file. See `tidegate_raft_store::LEVEL`.
-const SINCE: [(&str, &str, u32); 12] = [
+const SINCE: [(&str, &str, u32); 13] = [
     ("sink", "documents", 4),
     ("source", "streams-endpoint", 4),
     ("retention", "behind-bytes", 4),
@@ -15,6 +15,7 @@ const SINCE: [(&str, &str, u32); 12] = [
     ("sink", "extended-json", 5),
     ("sink", "details", 5),
     ("sink", "registry", 6),
+    ("sink", "windows-topic", 7),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
 const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [
@@ -25,8 +26,8 @@ const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [
     ("sink", "kafka", "kind", 5),
     ("sink", "delta", "kind", 6),
 ];
-/// The first level that knows the table `[schema]`.
-const SCHEMA: u32 = 6;
+/// The same for whole tables.
+const SINCE_OF_TABLE: [(&str, u32); 2] = [("schema", 6), ("window", 7)];
 
 /// The lowest level whose nodes can read this export file; 0 if all can.
 #[must_use]
@@ -45,7 +46,8 @@ pub fn level(text: &str) -> u32 {
     let all = all.map(|(_, _, level)| *level);
     let some = SINCE_OF_KIND.iter();
     let some = some.filter(|(table, kind, setting, _)| uses(table, Some(kind), setting));
-    let all = all.chain(file.contains_key("schema").then_some(SCHEMA));
+    let tables = SINCE_OF_TABLE.iter().filter(|(table, _)| file.contains_key(*table));
+    let all = all.chain(tables.map(|(_, level)| *level));
     all.chain(some.map(|(_, _, _, level)| *level)).max().unwrap_or(0)
 }
 

@@ -8,6 +8,7 @@ mod level;
 mod limits;
 mod memory;
 pub(crate) mod node;
+mod window;
 
 pub use crate::old_paths::of_config::*;
 pub use export::{ExportSpec, OnGap, RetentionConfig, SnapshotConfig, SnapshotMode};
@@ -16,3 +17,4 @@ pub use issuer::IssuerConfig;
 pub use level::level;
 pub use limits::Limits;
 pub use node::{ClusterConfig, NodeConfig, NodeFlags};
+pub(crate) use window::WindowConfig;

@@ -2,16 +2,23 @@
 
 use std::sync::Arc;
 
-use tidegate_connectors::sinks::{SnapshotWatch, Surroundings};
+use tidegate_connectors::sinks::{SnapshotWatch, Surroundings, WindowWatch};
+use tidegate_proto::Sequence;
 use tidegate_proto::v1::{Checkpoint, Shard, ShardId, SnapshotState};
 use tidegate_raft_store::State;
 
 use crate::cluster::Control;
 
-pub(super) fn surroundings(control: &Control, id: ShardId, sink: &str) -> Surroundings {
-    let watch = Watch { control: control.clone(), export_id: id.export_id, sink: sink.to_owned() };
+pub(super) fn surroundings(
+    control: &Control,
+    id: ShardId,
+    sink: &str,
+    has_windows: bool,
+) -> Surroundings {
+    let watch = Arc::new(Watch { control: control.clone(), id, sink: sink.to_owned() });
     let ancestors = control.read(|state| ancestors(state, id));
-    Surroundings { ancestors, snapshot: Some(Arc::new(watch)) }
+    let windows = has_windows.then(|| Arc::clone(&watch) as _);
+    Surroundings { ancestors, snapshot: Some(watch), windows }
 }
 
 fn ancestors(state: &State, id: ShardId) -> Vec<String> {
@@ -31,14 +38,25 @@ fn ancestors(state: &State, id: ShardId) -> Vec<String> {
 #[derive(Debug)]
 struct Watch {
     control: Control,
-    export_id: u64,
+    id: ShardId,
     sink: String,
 }
 
 impl SnapshotWatch for Watch {
     fn is_delivered(&self) -> bool {
         self.control
-            .read(|state| state.shards_of(self.export_id).all(|it| has_rows(it, &self.sink)))
+            .read(|state| state.shards_of(self.id.export_id).all(|it| has_rows(it, &self.sink)))
+    }
+}
+
+impl WindowWatch for Watch {
+    fn published(&self) -> Sequence {
+        let ShardId { export_id, index } = self.id;
+        let found = self.control.read(|state| {
+            let number = state.windowing(export_id)?.sinks.get(&self.sink)?.published;
+            Some(state.window(export_id, number)?.upto(index))
+        });
+        found.unwrap_or_default()
     }
 }
 

@@ -16,7 +16,7 @@ use super::spool::Batch;
 use super::streams::Client;
 use super::tasks::Work;
 use super::world::World;
-use crate::delivery::writer::{Aim, start};
+use crate::delivery::start::{Aim, start};
 use crate::log::checkpoint::pending::Report;
 use crate::log::exchange::nearest::copies_in_sync;
 use crate::roles::role::{Assignment, Role, under};

@@ -1,5 +1,7 @@
 //! Checkpoints of each shard: captured, and delivered to each sink.
 
+use std::collections::BTreeSet;
+
 use tidegate_proto::absorb;
 use tidegate_proto::v1::outcome::Kind;
 use tidegate_proto::v1::{
@@ -43,13 +45,19 @@ impl State {
             sink: Some(entry.sink),
             delta: entry.checkpoint,
         });
-        let mut taken = CheckpointsTaken::default();
+        let (mut taken, mut exports) = (CheckpointsTaken::default(), BTreeSet::new());
         for report in captured.chain(delivered) {
             match self.take(at, &report) {
-                Ok(()) => {}
+                Ok(()) => {
+                    self.take_back(report.shard, report.sink.as_deref());
+                    exports.extend(report.sink.is_none().then_some(report.shard.export_id));
+                }
                 Err(NotTaken::Fenced(fenced)) => taken.fenced.push(fenced),
                 Err(NotTaken::Refused(refused)) => taken.refused.push(refused),
             }
+        }
+        for export_id in exports {
+            self.seal_if_marked(at, export_id);
         }
         of(Kind::Checkpoints(taken))
     }

@@ -7,6 +7,7 @@ use tidegate_proto::v1::{
 };
 
 use super::outcome::{Verdict, conflict, created, done, exists, invalid, not_found};
+use super::windows::carried_over;
 use super::{At, State};
 use crate::keys::Row;
 
@@ -15,11 +16,13 @@ impl State {
     pub(super) fn put_export(&mut self, at: At, command: ExportPut) -> Verdict {
         check(&command)?;
         let known = self.exports.values().find(|export| export.name == command.name);
-        let export = match known {
+        let has_windows = command.windows;
+        let mut export = match known {
             None if command.replaces == 0 => new_export(at, command),
             None => return Err(no_export(&command.name)),
             Some(known) => updated(known, at, command)?,
         };
+        export.windowing = carried_over(known, &export, has_windows);
         assert!(export.version == at.index, "a version is the index that made it");
         let id = export.id;
         self.forget_sinks(&export);
@@ -59,7 +62,7 @@ impl State {
         Ok(done())
     }
 
-    /// Deletes its shards, their gaps and its schemas as well.
+    /// Deletes its shards, their gaps, its schemas and its windows as well.
     pub(super) fn delete_export(&mut self, command: &ExportDelete) -> Verdict {
         let export = self.export_named(&command.name).ok_or_else(|| no_export(&command.name))?;
         let id = export.id;
@@ -67,6 +70,7 @@ impl State {
         self.touch(Row::Export(id));
         self.delete_shards(id);
         self.delete_schemas(id);
+        self.forget_windows(id, u64::MAX, &BTreeSet::new());
         Ok(done())
     }
 
@@ -114,6 +118,7 @@ fn new_export(at: At, command: ExportPut) -> Export {
         shards: 0,
         rate: None,
         snapshot_paused: false,
+        windowing: None,
     }
 }
 

@@ -16,7 +16,7 @@ use super::outcome::{Verdict, conflict, done, invalid};
 use crate::keys::Row;
 
 /// The highest level this build knows.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 
 /// The level at which the audit trail began.
 pub(super) const AUDIT: u32 = 5;
@@ -55,6 +55,9 @@ pub(super) fn needed(kind: &Kind) -> u32 {
         Kind::Audited(_) => wrapped(kind).map_or(0, needed).max(AUDIT),
         Kind::AuditTrim(_) => AUDIT,
         Kind::SchemaSeen(_) => 6,
+        Kind::WindowCut(_) | Kind::WindowPassed(_) | Kind::PublishFailed(_) | Kind::LeaveOut(_) => {
+            7
+        }
         Kind::ExportPut(put) => put.level,
         // From then on, no node goes back.
         Kind::FinishUpgrade(finish) => finish.level.max(4),

@@ -9,6 +9,7 @@ mod audit;
 mod checkpoints;
 mod cluster;
 mod copies;
+mod cuts;
 mod exports;
 mod gaps;
 mod level;
@@ -19,16 +20,18 @@ mod schemas;
 mod shards;
 mod sinks;
 mod snapshots;
+mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_proto::v1::command::Kind;
 use tidegate_proto::v1::{
     AuditEntry, Cluster, Command, Export, Gap, Grant, ManyOutcomes, Node, Outcome, Schema, Shard,
-    ShardId,
+    ShardId, WindowEntry,
 };
 
 pub use self::level::LEVEL;
+pub use self::windows::Standing;
 use crate::keys::Row;
 use crate::types::COMMAND_VERSION;
 
@@ -44,6 +47,8 @@ pub struct State {
     audit: BTreeMap<u64, AuditEntry>,
     /// By export, and numbered from 0 within it.
     schemas: BTreeMap<(u64, u64), Schema>,
+    /// By export and number.
+    windows: BTreeMap<(u64, u64), WindowEntry>,
     /// Rows that differ from those on disk.
     dirty: BTreeSet<Row>,
     /// More than checkpoints changed since this was last reset.
@@ -71,6 +76,8 @@ pub fn gathers(kind: &Kind) -> bool {
             | Kind::SinkRejoin(_)
             | Kind::SinkSetAside(_)
             | Kind::SchemaSeen(_)
+            | Kind::WindowCut(_)
+            | Kind::WindowPassed(_)
     )
 }
 
@@ -158,6 +165,10 @@ impl State {
             Kind::NodeEncrypts(command) => self.node_encrypts(command),
             Kind::AuditTrim(command) => self.trim_audit(&command),
             Kind::SchemaSeen(command) => self.add_to_schema(at, command),
+            Kind::WindowCut(command) => self.open_cut(at, &command),
+            Kind::WindowPassed(command) => self.pass_window(at, command),
+            Kind::PublishFailed(command) => self.fail_publishing(command),
+            Kind::LeaveOut(command) => self.leave_out(at, &command),
             Kind::Many(_) | Kind::Audited(_) => Err(outcome::invalid("commands are not nested")),
         }
     }

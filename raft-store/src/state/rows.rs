@@ -34,7 +34,11 @@ impl State {
         let audit = self.audit.keys().map(|number| Row::Audit(*number));
         let schemas = self.schemas.keys().map(|(export, number)| Row::Schema(*export, *number));
         let all = cluster.chain(nodes).chain(exports).chain(shards).chain(gaps).chain(grants);
-        all.chain(audit).chain(schemas).filter_map(|row| self.encode(row).map(|body| (row, body)))
+        let windows = self.windows.keys().map(|(export, number)| Row::Window(*export, *number));
+        all.chain(audit)
+            .chain(schemas)
+            .chain(windows)
+            .filter_map(|row| self.encode(row).map(|body| (row, body)))
     }
 
     /// Loads a row from disk. Byte fields are copied.
@@ -53,6 +57,7 @@ impl State {
             Row::Grant(id) => self.grants.get(&id).map(Message::encode_to_vec),
             Row::Audit(number) => self.audit.get(&number).map(Message::encode_to_vec),
             Row::Schema(id, number) => self.schemas.get(&(id, number)).map(Message::encode_to_vec),
+            Row::Window(id, number) => self.windows.get(&(id, number)).map(Message::encode_to_vec),
         }
     }
 
@@ -65,6 +70,9 @@ impl State {
             Row::Gap(id, number) => drop(self.gaps.insert((id, number), Message::decode(body)?)),
             Row::Grant(id) => drop(self.grants.insert(id, Message::decode(body)?)),
             Row::Audit(number) => drop(self.audit.insert(number, Message::decode(body)?)),
+            Row::Window(id, number) => {
+                self.windows.insert((id, number), Message::decode(body)?);
+            }
             Row::Schema(id, number) => {
                 self.schemas.insert((id, number), Message::decode(body)?);
             }

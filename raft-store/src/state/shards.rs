@@ -112,6 +112,7 @@ impl State {
             shard.splitting = true;
         }
         self.touch(Row::Shard(id));
+        self.give_up_cut(id.export_id, "a shard was split");
         self.add_shards(id.export_id, children)
     }
 
@@ -279,6 +280,7 @@ impl State {
                 shard.sink_failures.remove(name);
                 shard.set_aside.remove(name);
                 shard.joined.remove(name);
+                shard.left_out.remove(name);
                 shard.out_of_reach.retain(|sink| sink != name);
             }
             self.dirty.insert(Row::Shard(*id));

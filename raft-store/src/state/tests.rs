@@ -25,6 +25,7 @@ mod schemas;
 mod shards;
 mod sinks;
 mod snapshots;
+mod windows;
 
 /// A state, and the index of its next command.
 struct World {
@@ -131,7 +132,7 @@ fn put(name: &str, sinks: &[&str], replaces: u64) -> Kind {
         source_kind: "mongodb".to_owned(),
         sinks: sinks.iter().map(sink).collect(),
         replaces,
-        level: 0,
+        ..ExportPut::default()
     })
 }
 

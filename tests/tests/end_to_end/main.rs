@@ -43,6 +43,7 @@ mod strangers;
 mod subscribers;
 mod tokens;
 mod troubles;
+mod windows;
 mod wrong_credentials;
 mod zombies;
 

@@ -23,11 +23,11 @@ const ISSUER: &str = "https://login.example/";
 
 /// What a viewer may call, by the last part of the path.
 const VIEWER: &str = "Status ListExports ListShards ListNodes ListGaps PlanRebalance Doctor \
-                      ListTables ServerReflectionInfo metrics readyz";
+                      ListTables ListWindows GetWindow ServerReflectionInfo metrics readyz";
 /// What an operator may call, too.
 const OPERATOR: &str = "Plan Apply SetExportState SetExportRate DeleteExport MoveShard SplitShard \
                         SetPosition StartSnapshot PauseSnapshot CancelSnapshot RepairGap CordonNode \
-                        ListSchemas";
+                        ListSchemas CutWindow LeaveOutShard VerifyWindow";
 /// What an admin may call, too. The rest is for nodes.
 const ADMIN: &str = "PromoteNode RemoveNode InviteNode FinishUpgrade ListAccess GrantAccess \
                      RevokeAccess RequireAccess CreateToken ListAudit Subscribe";

@@ -52,6 +52,9 @@ pub(crate) struct TailArgs {
     /// Stop after the changes that exist at the start
     #[arg(long)]
     until_now: bool,
+    /// Only sealed windows, one after the other. A line {"window": RECORD} follows each
+    #[arg(long)]
+    sealed: bool,
     /// Store the position in this file, and continue there next time
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,

@@ -117,6 +117,8 @@ async fn from(args: &TailArgs, cluster: &mut Cluster) -> Result<From> {
     match args.from.clone().unwrap_or(default) {
         StartAt::Earliest => Ok(From::Earliest(true)),
         StartAt::Token(token) => Ok(From::Token(token.into())),
+        // A feed of windows has its first response, and so a token, with the next window.
+        StartAt::Latest if args.sealed => Ok(From::Latest(true)),
         StartAt::Latest => match latest(&args.export, cluster).await {
             // Who may only read this feed cannot ask how far its shards are.
             Err(failure) if failure.kind() == FailureKind::Denied => Ok(From::Latest(true)),
@@ -146,6 +148,7 @@ fn start(args: &TailArgs, from: From, shards: Vec<String>) -> SubscribeStart {
         collections: args.collection.clone(),
         operations: args.op.iter().map(|op| Operation::from(*op).into()).collect(),
         until_now: args.until_now,
+        sealed: args.sealed,
         ..SubscribeStart::default()
     }
 }
@@ -164,12 +167,17 @@ impl std::convert::From<Op> for Operation {
 }
 
 fn print(response: &SubscribeResponse, format: LineFormat) -> Result<()> {
+    let window = response.window.as_ref();
     match format {
-        LineFormat::Json => output::lines(&response.json),
+        LineFormat::Json => {
+            output::lines(&response.json)?;
+            output::lines(window.map(|it| serde_json::json!({ "window": it }).to_string()))
+        }
         LineFormat::Compact => {
             let shard = &response.shard;
             let lines = response.json.iter().map(|json| compact(shard, json));
-            output::lines(lines.collect::<Result<Vec<_>>>()?)
+            output::lines(lines.collect::<Result<Vec<_>>>()?)?;
+            output::lines(window.map(|it| format!("end of window {}", it.number)))
         }
     }
 }

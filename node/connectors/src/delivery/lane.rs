@@ -82,6 +82,11 @@ impl Lane {
         self.since
     }
 
+    /// `None` until it is closed.
+    pub(super) fn extent(&self) -> Option<&Extent> {
+        self.extent.get()
+    }
+
     /// Call this when all units before it are committed.
     pub(super) fn start_turn(&mut self) {
         self.since = Instant::now();

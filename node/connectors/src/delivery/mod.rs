@@ -14,6 +14,7 @@
 //! Nothing here knows about clusters, shards or kinds of sinks: a writer feeds a delivery, and
 //! reports the results.
 
+mod gate;
 mod lane;
 pub mod order;
 pub mod stage;
@@ -29,6 +30,7 @@ use tidegate_proto::v1::{ChangeBatch, Progress};
 use tidegate_proto::{Frame, Sequence, absorb};
 use tokio::time::Instant;
 
+pub use self::gate::Gate;
 use self::lane::Lane;
 use self::order::Order;
 use self::stage::Stages;
@@ -73,6 +75,8 @@ pub struct Delivery {
     full: VecDeque<Lane>,
     /// What the taken batches add to the checkpoint once they are committed.
     window: Window,
+    /// `None` without windows.
+    gate: Option<Gate>,
 }
 
 /// The unit that is being filled, or progress that waits for one.
@@ -82,6 +86,8 @@ struct Open {
     changes: u64,
     collections: BTreeSet<String>,
     due: Instant,
+    /// When its first batch was captured.
+    captured_ms: i64,
 }
 
 /// The target has everything up to a sequence.
@@ -111,6 +117,7 @@ impl Delivery {
             open: None,
             full: VecDeque::new(),
             window: Window::default(),
+            gate: None,
         }
     }
 
@@ -118,6 +125,47 @@ impl Delivery {
     #[must_use]
     pub fn with_schemas(self, schemas: Arc<Schemas>) -> Self {
         Self { schemas, ..self }
+    }
+
+    /// From now on, commits only what `gate` lets pass.
+    pub fn set_gate(&mut self, gate: Gate) {
+        let was_held = !self.can_commit();
+        self.gate = Some(gate);
+        if let Some(next) = self.full.front_mut().filter(|_| was_held) {
+            next.start_turn();
+        }
+        self.close_at_end_of_window();
+    }
+
+    /// Whether there is a closed unit whose turn it is.
+    #[must_use]
+    pub fn can_commit(&self) -> bool {
+        let passes =
+            |lane: &Lane| self.gate.zip(lane.extent()).is_none_or(|(gate, it)| gate.passes(it));
+        self.full.front().is_some_and(passes)
+    }
+
+    /// No batch may follow to show where the window ends.
+    fn close_at_end_of_window(&mut self) {
+        if self.gate.is_some_and(|gate| gate.sealed == self.order.last()) {
+            self.close();
+        }
+    }
+
+    /// Whether units end only where the log says, so that they are the same each time.
+    fn repeats(&self) -> bool {
+        self.gate.is_some() && self.sink.is_repeatable()
+    }
+
+    /// Whether the open unit must end before `batch`.
+    fn ends_before(&self, batch: &ChangeBatch) -> bool {
+        let cut = |progress: &Progress| progress.cut.as_ref().map(|mark| mark.cut);
+        let is_late = |open: &Open| {
+            let waited = u128::try_from(batch.captured_ms.saturating_sub(open.captured_ms));
+            waited.is_ok_and(|ms| ms >= self.limits.delay.as_millis())
+        };
+        batch.progress.as_ref().and_then(cut).is_some_and(|it| Some(it) != cut(&self.progress))
+            || (self.repeats() && self.open.as_ref().is_some_and(is_late))
     }
 
     /// Whether a frame can be taken now; if not, wait for [`Delivery::next`].
@@ -147,6 +195,9 @@ impl Delivery {
         let schemas = self.schemas_of(frame, &decoded).await?;
         let rewound = decoded.rewound.is_some();
         let admitted = self.order.admit(frame.first(), frame.last(), rewound)?;
+        if self.ends_before(&decoded) {
+            self.close();
+        }
         let delta = decoded.progress.take().unwrap_or_default();
         absorb(Arc::make_mut(&mut self.progress), &delta);
         let mut added = Added {
@@ -169,9 +220,10 @@ impl Delivery {
             added.committed_ms = changes.iter().map(|it| it.committed_ms).max().unwrap_or(0);
             self.gather(batch, frame).await;
         } else {
-            self.open();
+            self.open(added.captured_ms);
         }
         self.window.push(self.order.last(), added);
+        self.close_at_end_of_window();
         Ok(())
     }
 
@@ -192,7 +244,7 @@ impl Delivery {
     }
 
     /// The unit that is being filled; opened if there is none.
-    fn open(&mut self) -> &mut Open {
+    fn open(&mut self, captured_ms: i64) -> &mut Open {
         let (sink, delay, memory) = (&self.sink, self.limits.delay, &self.memory);
         self.open.get_or_insert_with(|| Open {
             lane: Lane::new(sink.unit(), memory),
@@ -200,6 +252,7 @@ impl Delivery {
             changes: 0,
             collections: BTreeSet::new(),
             due: Instant::now() + delay,
+            captured_ms,
         })
     }
 
@@ -208,7 +261,7 @@ impl Delivery {
         self.extent.upto = self.order.forwarded();
         self.extent.records += batch.batch.changes.len() as u64;
         let memory = self.memory.hold(batch.memory_bytes());
-        let open = self.open();
+        let open = self.open(batch.batch.captured_ms);
         open.bytes += u64::from(frame.raw_bytes());
         open.changes += batch.batch.changes.len() as u64;
         for name in &batch.batch.collections {
@@ -229,13 +282,13 @@ impl Delivery {
     /// close another unit.
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
-        self.open.as_ref().filter(|_| self.has_room()).map(|open| open.due)
+        self.open.as_ref().filter(|_| self.has_room() && !self.repeats()).map(|open| open.due)
     }
 
     /// Since when the oldest closed unit has been delaying others; `None` if there is none.
     #[must_use]
     pub fn since(&self) -> Option<Instant> {
-        self.full.front().map(Lane::since)
+        self.full.front().filter(|_| self.can_commit()).map(Lane::since)
     }
 
     /// Closes the current unit, so that it is committed as soon as its turn comes.
@@ -248,21 +301,31 @@ impl Delivery {
         self.full.push_back(lane);
     }
 
+    /// Call this before the last commits. What is not committed is left to the next owner.
+    pub fn wind_down(&mut self) {
+        if !self.repeats() {
+            self.close();
+        }
+    }
+
     /// Whether everything taken is committed.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.full.is_empty()
     }
 
-    /// Waits until the oldest closed unit is committed; forever if there is none. Dropping the call
-    /// loses nothing.
+    /// Waits until the oldest closed unit is committed; forever unless [`Delivery::can_commit`].
+    /// Dropping the call loses nothing.
     ///
     /// # Errors
     ///
     /// Errors of the sink. After `Unavailable`, the next call may try the same unit again; a
     /// node starts a new delivery instead.
     pub async fn next(&mut self) -> Result<Delivered> {
-        let Some(lane) = self.full.front_mut() else { return pending().await };
+        let can_commit = self.can_commit();
+        let Some(lane) = self.full.front_mut().filter(|_| can_commit) else {
+            return pending().await;
+        };
         let upto = lane.commit().await?;
         self.full.pop_front();
         if let Some(next) = self.full.front_mut() {

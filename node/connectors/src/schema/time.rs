@@ -38,7 +38,7 @@ pub(crate) fn parse(text: &str) -> Result<i64, &'static str> {
 }
 
 /// Days since 1970, if `text` is a date and nothing else.
-pub(super) fn parse_date(text: &str) -> Option<i64> {
+pub(crate) fn parse_date(text: &str) -> Option<i64> {
     let mut rest = Rest(text.trim_ascii().as_bytes());
     date(&mut rest).filter(|_| rest.0.is_empty())
 }

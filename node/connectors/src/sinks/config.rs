@@ -9,7 +9,7 @@ use tonic::async_trait;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
-use crate::sinks::{Opened, SinkShard, Surroundings};
+use crate::sinks::{Opened, Publisher, SinkShard, Surroundings, Wanted};
 
 inventory::collect!(SinkKind);
 
@@ -73,6 +73,27 @@ pub trait SinkSettings: Debug + Send + Sync {
     /// The Delta tables that it has of an export, without the sink's name.
     async fn tables(&self, _export: &str) -> Result<Vec<Table>> {
         Ok(Vec::new())
+    }
+
+    /// The same as of a window; `None` if it has published no such window.
+    async fn tables_at(&self, _of: &SinkShard, _wanted: Wanted) -> Result<Option<Vec<Table>>> {
+        Ok(Some(Vec::new()))
+    }
+
+    /// For the windows of the export and the sink that `of` names; its shard and epoch mean nothing.
+    /// Changes nothing.
+    async fn publisher(&self, _of: &SinkShard) -> Result<Box<dyn Publisher>> {
+        Err(Error::new(ErrorKind::Config, "this sink cannot publish windows"))
+    }
+
+    /// Whether it hides changes until their window is published. It then cannot go on without windows.
+    fn withholds(&self) -> bool {
+        false
+    }
+
+    /// A folder that must be the same one on all nodes if the export has windows.
+    fn folder_of_windows(&self) -> Option<PathBuf> {
+        self.shared_folder()
     }
 
     /// Whether the target can report what it has. Standard output cannot.

@@ -22,8 +22,10 @@ mod kafka;
 mod lake;
 #[cfg(any(feature = "jsonl", feature = "kafka"))]
 mod line;
+mod manifest;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod publisher;
 #[cfg(feature = "objects")]
 mod store;
 mod surroundings;
@@ -31,6 +33,7 @@ mod surroundings;
 pub(crate) mod test_kit;
 #[cfg(test)]
 mod toy;
+mod wanted;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,9 +58,12 @@ pub use self::jsonl::JsonlConfig;
 pub use self::lake::read_manifest;
 #[cfg(feature = "lake")]
 pub use self::lake::{Compression, LakeConfig};
+pub use self::manifest::Manifest;
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresConfig;
-pub use self::surroundings::{SnapshotWatch, Surroundings};
+pub use self::publisher::{Due, Findings, Publisher};
+pub use self::surroundings::{SnapshotWatch, Surroundings, WindowWatch};
+pub use self::wanted::Wanted;
 use crate::error::{Error, ErrorKind, Result};
 
 /// The shard that is written, and the epoch in which it is owned.
@@ -168,6 +174,12 @@ pub trait Sink: Send {
 
     /// Whether its batches must come with their schemas.
     fn needs_schemas(&self) -> bool {
+        false
+    }
+
+    /// Whether equal units give equal bytes. With windows, its units then end where the log says,
+    /// not where a timer does.
+    fn is_repeatable(&self) -> bool {
         false
     }
 

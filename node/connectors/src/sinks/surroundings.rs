@@ -3,6 +3,8 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use tidegate_proto::Sequence;
+
 /// The default is that of an export with one shard and no snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
@@ -11,6 +13,14 @@ pub struct Surroundings {
     pub ancestors: Vec<String>,
     /// `None` if there is none to wait for.
     pub snapshot: Option<Arc<dyn SnapshotWatch>>,
+    /// `None` unless the export has windows.
+    pub windows: Option<Arc<dyn WindowWatch>>,
+}
+
+/// The windows of an export, as far as one sink has published them.
+pub trait WindowWatch: Debug + Send + Sync {
+    /// The last sequence of the shard that is published, or an earlier one.
+    fn published(&self) -> Sequence;
 }
 
 /// The snapshot of all shards of an export, as far as one sink has it.

@@ -29,9 +29,11 @@ pub mod embedded;
 mod mongodb;
 #[cfg(feature = "redis")]
 pub mod redis;
+mod stop;
 
 pub use captured::{Captured, Known, Last};
 pub use config::{SourceConfig, SourceSettings, open};
+pub use stop::{Stop, Stopping};
 
 /// Properties of a source that readers rely on.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +77,11 @@ pub trait Source: Send + Sync {
     /// of a second counts as none, so a source whose discovery is slow asks in a cheaper way.
     async fn answers(&self) -> bool {
         self.discover().await.is_ok()
+    }
+
+    /// The time by the clock that a [`Stop`] refers to; `None` if its streams cannot stop.
+    async fn now_ms(&self) -> Result<Option<i64>> {
+        Ok(None)
     }
 
     /// The stream's current position, and into how many chunks the snapshot is divided. Committed
@@ -171,6 +178,14 @@ pub trait ChangeStream: Send {
 
     /// `read` has returned all changes up to `seen`, which comes from a [`Page`].
     fn passed(&self, seen: &[u8]) -> bool;
+
+    /// From now on, reads end at `stop`; with `None`, at nothing.
+    fn stop_at(&mut self, _stop: Option<Stop>) {}
+
+    /// How far the reads so far have come towards the stop.
+    fn stopping(&self) -> Stopping {
+        Stopping::Unordered
+    }
 
     /// The only collection that a loss of the last `read` concerns: then only its rows are read
     /// again. Empty if it may concern any.

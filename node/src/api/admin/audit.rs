@@ -23,7 +23,7 @@ pub(super) fn audited(state: &State, actor: Actor, kind: Kind) -> Kind {
 /// position, and nothing out of a row. `None` for what only nodes propose.
 fn act(state: &State, kind: &Kind) -> Option<String> {
     let export = |id: u64| state.export(id).map_or_else(|| id.to_string(), |it| word(&it.name));
-    let node = |id: u64| state.node(id).map_or_else(|| id.to_string(), |it| word(&it.name));
+    let node = |id: u64| node_name(state, id);
     let shard = |id: Option<ShardId>| {
         let id = id.unwrap_or_default();
         format!("{}/{id}", export(id.export_id))
@@ -42,11 +42,7 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         Kind::ExportSetRate(it) => rate(it),
         Kind::ExportDelete(it) => format!("export delete {}", word(&it.name)),
         Kind::MoveShard(it) => format!("shard move {} to {}", shard(it.shard), node(it.reader)),
-        Kind::Assign(it) => {
-            let writers = new_writers(state, it);
-            let writers = writers.map(|(sink, id)| format!(" {}={}", word(sink), node(id)));
-            format!("shard move {} --writer{}", shard(it.shard), writers.collect::<String>())
-        }
+        Kind::Assign(it) => format!("shard move {} --writer{}", shard(it.shard), moved(it, state)),
         Kind::SplitShard(it) => format!("shard split {}", shard(it.shard)),
         Kind::SnapshotStart(it) => snapshot(&export(it.export_id), it),
         Kind::SnapshotPause(it) if it.paused => format!("snapshot pause {}", export(it.export_id)),
@@ -54,6 +50,8 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         Kind::SnapshotCancel(it) => format!("snapshot cancel {}", export(it.export_id)),
         Kind::SetPosition(it) => position(&shard(it.shard), it),
         Kind::RepairGap(it) => repair(&shard(it.shard), it),
+        Kind::WindowCut(it) => format!("window cut {}", export(it.export_id)),
+        Kind::LeaveOut(it) => leave_out(&shard(it.shard), &it.reason),
         Kind::GrantPut(it) => grant(it.grant.as_ref()?),
         Kind::GrantRevoke(it) => revoke(it),
         Kind::AccessRequire(_) => "access require".to_owned(),
@@ -75,6 +73,8 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         | Kind::SinkRejoin(_)
         | Kind::SinkSetAside(_)
         | Kind::SchemaSeen(_)
+        | Kind::WindowPassed(_)
+        | Kind::PublishFailed(_)
         | Kind::Many(_)
         | Kind::Audited(_)
         | Kind::AuditTrim(_) => return None,
@@ -97,16 +97,21 @@ fn rate(set: &ExportSetRate) -> String {
     format!("export rate {} {rate}", word(&set.name))
 }
 
-/// The writers that differ from those that the shard has.
-fn new_writers<'a>(
-    state: &'a State,
-    assign: &'a Assign,
-) -> impl Iterator<Item = (&'a String, u64)> {
+/// ` SINK=NODE` for each writer that differs from the one that the shard has.
+fn moved(assign: &Assign, state: &State) -> String {
     let shard = state.shard(assign.shard.unwrap_or_default());
-    let writers = assign.writers.iter().map(|(sink, node)| (sink, *node));
-    writers.filter(move |(sink, node)| {
-        shard.is_none_or(|shard| shard.writers.get(*sink) != Some(node))
-    })
+    let is_new =
+        |(sink, id): &(&String, &u64)| shard.is_none_or(|it| it.writers.get(*sink) != Some(id));
+    let writers = assign.writers.iter().filter(is_new);
+    writers.map(|(sink, id)| format!(" {}={}", word(sink), node_name(state, *id))).collect()
+}
+
+fn node_name(state: &State, id: u64) -> String {
+    state.node(id).map_or_else(|| id.to_string(), |it| word(&it.name))
+}
+
+fn leave_out(shard: &str, reason: &str) -> String {
+    format!("window leave-out {shard} --reason {}", word(reason))
 }
 
 /// The beginning of a key is out of a row, so it is left out.

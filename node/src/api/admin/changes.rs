@@ -12,6 +12,11 @@ pub(super) const MOVE: &str = "move";
 /// The most characters of a value to show.
 const SHOWN_MAX: usize = 120;
 
+/// What happens to a table that only one of two files has.
+fn if_missing([before, after]: [Option<&toml::Table>; 2]) -> Option<&'static str> {
+    before.is_none().then_some("add").or(after.is_none().then_some("remove"))
+}
+
 /// The settings that differ between two files. Sinks are matched by name.
 pub(super) fn changes(before: &str, after: &str) -> Vec<PlanStep> {
     let (before, after) = (read(before), read(after));
@@ -19,6 +24,8 @@ pub(super) fn changes(before: &str, after: &str) -> Vec<PlanStep> {
     for table in names(&before, &after) {
         let tables = [&before, &after].map(|file| file.get(&table).and_then(toml::Value::as_table));
         if table != "sink" && tables.iter().any(Option::is_some) {
+            let action = if_missing(tables).filter(|_| table == "window");
+            steps.extend(action.map(|action| step(action, "windows".to_owned())));
             let [old, new] = tables.map(|it| it.cloned().unwrap_or_default());
             let texts = differences(&old, &new).into_iter().map(|(_, text)| text);
             steps.extend(texts.map(|text| step("change", format!("[{table}] {text}"))));

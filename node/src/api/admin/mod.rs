@@ -14,7 +14,7 @@ mod outlook;
 mod overview;
 mod plan;
 mod position;
-mod propose;
+pub(super) mod propose;
 mod redact;
 mod regions;
 mod service;

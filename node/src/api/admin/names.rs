@@ -18,7 +18,7 @@ pub(crate) fn only(state: &State, name: &str) -> Result<Option<u64>, Status> {
 }
 
 /// Accepts a shard's name, or EXPORT/INDEX.
-pub(super) fn shard<'a>(state: &'a State, of: &Export, name: &str) -> Result<&'a Shard, Status> {
+pub(crate) fn shard<'a>(state: &'a State, of: &Export, name: &str) -> Result<&'a Shard, Status> {
     let named = |it: &&Shard| {
         let id = it.id.unwrap_or_default();
         it.spec.as_ref().is_some_and(|spec| spec.name == *name) || id.to_string() == *name

@@ -32,6 +32,13 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
                 format!("sink \"{}\" needs schemas; remove [schema] learn = false", sink.name);
             return Err(Error::new(ErrorKind::Config, why));
         }
+        if spec.window().is_some() && !sinks::remembers(&config) {
+            let why = format!(
+                "sink \"{}\" cannot publish windows; give it a `path`, or remove [window]",
+                sink.name
+            );
+            return Err(Error::new(ErrorKind::Config, why));
+        }
         refs.push(SinkRef { name: sink.name, kind: sink.kind });
     }
     Ok(ExportPut {
@@ -41,7 +48,28 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
         sinks: refs,
         replaces,
         level: config::level(text),
+        windows: spec.window().is_some(),
     })
+}
+
+/// Fails if `wanted` ends the windows of an export while a sink stays that needs them.
+pub(super) fn check_windows(control: &Control, wanted: &ExportPut) -> Result<()> {
+    let present = control.read(|state| {
+        state.export_named(&wanted.name).filter(|it| state.windowing(it.id).is_some()).cloned()
+    });
+    let Some(present) = present.filter(|_| !wanted.windows) else { return Ok(()) };
+    for sink in ExportSpec::parse(&wanted.spec)?.sinks()? {
+        let stays = present.sinks.iter().any(|it| it.name == sink.name && it.kind == sink.kind);
+        if stays && sinks::parse(&sink)?.settings().withholds() {
+            let why = format!(
+                "sink \"{}\" shows changes only with their windows; keep [window], with every = \"1s\" \
+                 for little delay, or replace the sink by one with another name and location",
+                sink.name
+            );
+            return Err(Error::new(ErrorKind::Config, why));
+        }
+    }
+    Ok(())
 }
 
 /// What would change, and whether source and sinks are ready. Refuses what applying the file would
@@ -56,6 +84,7 @@ pub(super) async fn plan(control: &Control, text: &str) -> Result<PlanResponse> 
         );
         return Err(Error::new(ErrorKind::Config, why));
     }
+    check_windows(control, &wanted)?;
     let mut checks = checks(text).await?;
     checks.extend(claims(control, text).await?);
     let steps = steps(&wanted, present.as_ref());
@@ -124,7 +153,7 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
         });
         let shards: Vec<_> = shards.collect();
         let config = sinks::parse(&sink)?;
-        let folder = shared_folder(control, &config).await;
+        let folder = shared_folder(control, &config, spec.window().is_some()).await;
         let found = folder.into_iter().chain(config.settings().advice(shards.len()));
         checks.extend(found.map(|check| of_sink(&sink.name, check)));
         let admitted = sinks::admits(&config, &shards).await;
@@ -145,9 +174,10 @@ fn of_sink(sink: &str, check: Check) -> Check {
 }
 
 /// Whether all nodes see the same folder, for a sink that needs that.
-async fn shared_folder(control: &Control, config: &SinkConfig) -> Option<Check> {
+async fn shared_folder(control: &Control, config: &SinkConfig, has_windows: bool) -> Option<Check> {
     const NAME: &str = "shared folder";
-    let folder = config.settings().shared_folder()?;
+    let settings = config.settings();
+    let folder = if has_windows { settings.folder_of_windows() } else { settings.shared_folder() }?;
     let strangers = match strangers(control, &folder).await {
         Ok(strangers) => strangers,
         Err(error) => return Some(failed(NAME, &error.to_string())),

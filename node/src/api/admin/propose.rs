@@ -16,14 +16,14 @@ const LEADER_WAIT: Duration = Duration::from_secs(5);
 const LEADER_RETRY: Duration = Duration::from_millis(100);
 
 /// Takes a request apart: who makes it, and what it asks for.
-pub(super) fn open<T>(request: Request<T>) -> (Actor, T) {
+pub(crate) fn open<T>(request: Request<T>) -> (Actor, T) {
     let actor = request.extensions().get::<Caller>().map(Caller::actor);
     (actor.unwrap_or_default(), request.into_inner())
 }
 
 /// Proposes a command, and tries again for [`LEADER_WAIT`] while there is no leader. A refusal
 /// becomes the matching gRPC status.
-pub(super) async fn act(
+pub(crate) async fn act(
     control: &Control,
     actor: Actor,
     kind: command::Kind,

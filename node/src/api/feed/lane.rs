@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::api::feed::filter::Filter;
 use crate::api::feed::json::{self, Origin};
+use crate::api::feed::sealed::{Limit, SealedFetch};
 use crate::api::feed::start::{Begin, Lane};
 use crate::cluster::Control;
 use crate::log::exchange::{Exchange, Fetch, Fetched};
@@ -50,6 +51,8 @@ pub(super) struct Plan {
     pub(super) filter: Filter,
     pub(super) format: FeedFormat,
     pub(super) until_now: bool,
+    /// Set if only sealed windows are sent.
+    pub(super) limit: Option<Limit>,
 }
 
 /// How far a lane is.
@@ -144,6 +147,9 @@ async fn follow(
         return Ok(());
     }
     let mut fetch = open(plan, lane, cursor.after).await?;
+    if let Some(limit) = plan.limit.clone() {
+        fetch = Box::new(SealedFetch::new(fetch, lane.shard.index, limit));
+    }
     loop {
         let fetched = fetch.next().await?;
         let last = match fetched.frames.last() {

@@ -7,6 +7,7 @@
 mod filter;
 mod json;
 mod lane;
+mod sealed;
 mod service;
 mod start;
 mod token;

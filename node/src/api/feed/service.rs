@@ -11,7 +11,7 @@ use tidegate_connectors::error::{ErrorKind, Result};
 use tidegate_proto::v1::feed_server::Feed;
 use tidegate_proto::v1::subscribe_request::Kind;
 use tidegate_proto::v1::{
-    FeedFormat, ShardId, SubscribeRequest, SubscribeResponse, SubscribeStart,
+    FeedFormat, ShardId, SubscribeRequest, SubscribeResponse, SubscribeStart, Window,
 };
 use tidegate_proto::{Sequence, Token};
 use tidegate_raft_store::State;
@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use crate::access::{Caller, ended_by};
 use crate::api::feed::filter::Filter;
 use crate::api::feed::lane::{self, Plan, Portion};
+use crate::api::feed::sealed::Sealed;
 use crate::api::feed::start::{Begin, Lane, lanes};
 use crate::cluster::Control;
 use crate::cluster::status;
@@ -96,6 +97,11 @@ impl FeedService {
         let (export_id, lanes) = self.control.read(|state| lanes(state, &cluster_id, start))?;
         let credit = if start.credit_bytes == 0 { CREDIT_DEFAULT } else { start.credit_bytes };
         let share = (credit / (lanes.len() as u64).max(1)).max(LANE_CREDIT_MIN);
+        let token = Token { cluster_id, export_id, sequences: start_sequences(&lanes) };
+        let shards: Vec<_> = lanes.iter().map(|lane| lane.shard).collect();
+        let sealed = start.sealed.then(|| {
+            self.control.read(|state| Sealed::new(state, &token, &shards, start.until_now))
+        });
         let plan = Plan {
             exchange: self.exchange.clone().with_credit(share),
             control: self.control.clone(),
@@ -103,8 +109,8 @@ impl FeedService {
             filter,
             format,
             until_now: start.until_now,
+            limit: sealed.as_ref().map(Sealed::limit),
         };
-        let token = Token { cluster_id, export_id, sequences: start_sequences(&lanes) };
         Ok(Subscription {
             control: self.control.clone(),
             topology,
@@ -114,6 +120,7 @@ impl FeedService {
             waiting: lanes,
             passed_over: BTreeSet::new(),
             token,
+            sealed,
             credit: i128::from(credit),
             _slot: slot,
         })
@@ -194,6 +201,7 @@ struct Subscription {
     /// The indexes of shards of which nothing is sent.
     passed_over: BTreeSet<u32>,
     token: Token,
+    sealed: Option<Sealed>,
     credit: i128,
     _slot: OwnedSemaphorePermit,
 }
@@ -212,7 +220,7 @@ impl Subscription {
         // Kept by a feed that follows new changes, for shards that appear later.
         let mut sender = Some(sender).filter(|_| self.expects_lanes());
         let mut closed = false;
-        loop {
+        while self.send_empty_windows(responses).await {
             tokio::select! {
                 changed = self.topology.changed(), if sender.is_some() => {
                     match &sender {
@@ -253,9 +261,35 @@ impl Subscription {
                     let lacks = self.control.read(|state| self.lacks(state));
                     counted.lacks(&self.plan.export, lacks);
                 }
-                () = responses.closed() => return Ok(()),
+                () = responses.closed() => break,
             }
         }
+        Ok(())
+    }
+
+    /// Sends the windows that need no changes to be complete; false if the subscriber is gone.
+    async fn send_empty_windows(
+        &mut self,
+        responses: &mpsc::Sender<Result<SubscribeResponse, Status>>,
+    ) -> bool {
+        while let window @ Some(_) = self.complete_window() {
+            let token = self.token.encode().into();
+            if responses
+                .send(Ok(SubscribeResponse { window, token, ..SubscribeResponse::default() }))
+                .await
+                .is_err()
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn complete_window(&mut self) -> Option<Window> {
+        let sealed = self.sealed.as_mut()?;
+        let shards: Vec<_> =
+            self.lanes.iter().chain(&self.waiting).map(|lane| lane.shard).collect();
+        self.control.read(|state| sealed.advance(state, &self.token, &shards))
     }
 
     /// The number of captured changes that were not sent yet.
@@ -348,6 +382,7 @@ impl Subscription {
             sequence: portion.sequence.0,
             stable: portion.stable.0,
             filtered: portion.filtered,
+            window: self.complete_window(),
         }
     }
 }

@@ -7,6 +7,7 @@ use tidegate_raft_store::State;
 use tonic::Status;
 
 use crate::api::feed::token::{not_ahead, sequences};
+use crate::api::windows::no_windows;
 use crate::log::spool::AHEAD_MAX;
 
 /// One shard of a feed.
@@ -16,7 +17,7 @@ pub(super) struct Lane {
     pub(super) name: String,
     /// Where to begin.
     pub(super) from: Begin,
-    /// The last sequence captured when the feed was opened.
+    /// The last sequence captured, or sealed, when the feed was opened.
     pub(super) captured: Sequence,
     /// The shards of the feed that it was split from.
     pub(super) parents: Vec<ShardId>,
@@ -45,6 +46,9 @@ pub(super) fn lanes(
         Status::not_found(format!("there is no export \"{}\"; there are: {there}", start.export))
     })?;
     let token = sequences(start, cluster_id, export.id, &export.name)?;
+    let sealed =
+        start.sealed.then(|| state.windowing(export.id).ok_or_else(|| no_windows(&export.name)));
+    let sealed = sealed.transpose()?.map(|it| state.window(export.id, it.sealed));
     let mut lanes = Vec::new();
     for shard in state.shards_of(export.id) {
         let id = shard.id.unwrap_or_default();
@@ -62,6 +66,8 @@ pub(super) fn lanes(
         // With copies, a subscriber may have seen more than what is recorded. The log itself checks
         // whether it ends before the token.
         let seen = if shard.copied { captured.plus(AHEAD_MAX) } else { captured };
+        let captured =
+            sealed.map_or(captured, |last| last.map_or(Sequence(0), |it| it.upto(id.index)));
         let from = match (&start.from, &token) {
             (Some(From::Latest(true)), _) => Begin::After(captured),
             (_, Some(sequences)) => match sequences.get(&id.index) {

@@ -14,6 +14,7 @@ mod motion;
 pub(crate) mod pending;
 pub(crate) mod ticker;
 mod troubles;
+mod windows;
 
 pub use gauges::tell;
 pub use headroom::{HEADROOM_MIN, headroom};

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::config::ExportSpec;
 use crate::log::checkpoint::motion::{Motion, READER_STALLED, captured, delivered};
+use crate::log::checkpoint::windows::WindowCheck;
 
 /// A sink is stalled if it takes nothing for this long, plus twice its `delay-ms`.
 const SINK_STALLED: Duration = Duration::from_secs(60);
@@ -20,8 +21,15 @@ pub fn troubles(motion: &Motion, state: &State, export: &Export) -> Vec<Trouble>
     // Most files set none, and this runs often.
     let spec = export.spec.contains("latency-ms").then(|| ExportSpec::parse(&export.spec).ok());
     let latency = spec.flatten().and_then(|spec| spec.contract().latency());
-    let check = Check { motion, state, export, latency, now: Instant::now() };
-    state.shards_of(export.id).flat_map(|shard| check.shard(shard)).collect()
+    let windows = state.windowing(export.id).map(|windowing| WindowCheck {
+        motion,
+        state,
+        export,
+        windowing,
+    });
+    let check = Check { motion, state, export, latency, windows, now: Instant::now() };
+    let of_shards = state.shards_of(export.id).flat_map(|shard| check.shard(shard));
+    of_shards.chain(check.windows.iter().flat_map(WindowCheck::troubles)).collect()
 }
 
 struct Check<'a> {
@@ -30,6 +38,7 @@ struct Check<'a> {
     export: &'a Export,
     /// What the export's file expects of its sinks.
     latency: Option<Duration>,
+    windows: Option<WindowCheck<'a>>,
     now: Instant,
 }
 
@@ -114,6 +123,7 @@ impl Check<'_> {
         if still < SINK_STALLED
             || self.export.state() == ExportState::Paused
             || self.waits_for_parents_at(shard, sink)
+            || self.windows.as_ref().is_some_and(|it| it.excuses(shard, sink))
             || still < SINK_STALLED + self.delay(sink) * 2
         {
             return None;
@@ -201,7 +211,8 @@ mod tests {
     fn found(sample: &Sample, motion: &Motion, after: Duration) -> Vec<Trouble> {
         let export = sample.state.exports().next().unwrap();
         let now = Instant::now() + after;
-        let check = Check { motion, state: &sample.state, export, latency: None, now };
+        let check =
+            Check { motion, state: &sample.state, export, latency: None, windows: None, now };
         sample.state.shards().flat_map(|shard| check.shard(shard)).collect()
     }
 

@@ -17,3 +17,4 @@ pub(crate) mod shards;
 pub(crate) mod size;
 pub(crate) mod spool;
 pub(crate) mod tls;
+pub(crate) mod windows;

@@ -24,7 +24,7 @@ const DEAD_ROWS_MIN: u64 = 1000;
 /// they would keep changing the files.
 pub(super) async fn step(writer: &Writer, target: &Target) -> Result<bool> {
     let mut files = target.files.lock().await;
-    let chosen = choose(&writer.files_in(target.table.log().await?.state()?));
+    let chosen = choose(&writer.mergeable(target.table.log().await?.state()?));
     if chosen.is_empty() {
         return Ok(false);
     }

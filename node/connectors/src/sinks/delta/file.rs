@@ -34,6 +34,7 @@ const COPIED_BYTES_MAX: usize = 4 << 20;
 pub(super) struct NewFile {
     pub(super) bytes: Bytes,
     pub(super) rows: u64,
+    blake3: String,
 }
 
 /// A data file, and its rows that are not to be copied.
@@ -53,7 +54,12 @@ pub(super) struct FileWriter {
 
 impl NewFile {
     pub(super) fn stored_as(&self, name: String) -> StoredFile {
-        StoredFile { name, size: self.bytes.len() as u64, rows: self.rows }
+        StoredFile {
+            name,
+            size: self.bytes.len() as u64,
+            rows: self.rows,
+            blake3: Some(self.blake3.clone()),
+        }
     }
 }
 
@@ -94,7 +100,9 @@ impl FileWriter {
     }
 
     pub(super) fn finish(self) -> Result<NewFile> {
-        Ok(NewFile { bytes: self.parquet.into_inner().map_err(unwritten)?.into(), rows: self.rows })
+        let bytes = self.parquet.into_inner().map_err(unwritten)?;
+        let blake3 = blake3::hash(&bytes).to_hex().to_string();
+        Ok(NewFile { bytes: bytes.into(), rows: self.rows, blake3 })
     }
 }
 

@@ -58,6 +58,7 @@ pub(super) struct StoredFile {
     pub(super) name: String,
     pub(super) size: u64,
     pub(super) rows: u64,
+    pub(super) blake3: Option<String>,
 }
 
 #[derive(Debug)]
@@ -81,6 +82,14 @@ impl Journal {
             }
         }
         Err(contended(&journal.folder))
+    }
+
+    /// The last sequence of a shard. Fences nobody.
+    pub(super) async fn sequence(store: Store, shard: &SinkShard) -> Result<u64> {
+        let folder = names::journal(shard);
+        let journal = Self { store, folder, number: 0, fence: 0, last: Entry::default() };
+        let Some((number, _)) = journal.list(0).await?.pop() else { return Ok(0) };
+        Ok(journal.read(number).await?.ok_or_else(|| contended(&journal.folder))?.sequence)
     }
 
     /// What the tables have once the parts of the last entry are in them.

@@ -110,14 +110,15 @@ impl Keeper {
     }
 
     async fn clean(&self) {
-        let Writer { store, config, .. } = &*self.writer;
+        let Writer { store, config, shard, .. } = &*self.writer;
         let now_ms = clock::now_ms();
         let since_ms = now_ms - i64::try_from(CLEANING_INTERVAL.as_millis() / 2).unwrap_or(0);
         for name in self.tables().await {
+            let paths = Paths::new(&shard.export, &name);
             let cleaned = async {
                 let table = &self.writer.target(&name).await?.table;
                 match table.take_cleaning(since_ms, now_ms) {
-                    true => vacuum::run(store, &table.paths, config.expiry_ms(now_ms)).await,
+                    true => vacuum::run(store, &paths, config.expiry_ms(now_ms)).await,
                     false => Ok(()),
                 }
             };

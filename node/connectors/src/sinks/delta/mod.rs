@@ -5,7 +5,7 @@
 //! The shard's [`writer`] commits it to the [`journal`], and then to each table's [`log`]. For one row
 //! per key, it first has the old rows [`replace`]d: the [`index`] finds them, and [`vectors`] mark
 //! them. A [`keeper`] publishes new tables, has files [`compact`]ed, and runs the [`vacuum`]. The
-//! [`owner`] file keeps other exports out.
+//! [`owner`] file keeps other exports out. With [`windows`], engines see only what is published.
 //!
 //! Memory: the batches or the files of up to three units, the files that are being merged, and for
 //! one row per key, 16 bytes for each row of the shard.
@@ -27,6 +27,7 @@ mod unit;
 mod vacuum;
 mod values;
 mod vectors;
+mod windows;
 mod writer;
 
 use std::path::PathBuf;
@@ -40,12 +41,13 @@ use self::config::DeltaConfig;
 use self::table::Tables;
 use self::unit::DeltaUnit;
 pub use self::vacuum::clean_table;
+use self::windows::{Content, DeltaPublisher};
 use self::writer::Writer;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{OwnedTask, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::store::{Location, Store};
-use crate::sinks::{Limits, Opened, Sink, SinkShard, Surroundings, Unit};
+use crate::sinks::{Limits, Opened, Publisher, Sink, SinkShard, Surroundings, Unit, Wanted};
 
 /// What errors call the target.
 const SYSTEM: &str = "the tables";
@@ -65,7 +67,7 @@ inventory::submit!(SinkKind {
 });
 
 /// One `[[sink]]` table. The shards on a node share it, and so what they know of each table.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Delta {
     config: Arc<DeltaConfig>,
     tables: Arc<Tables>,
@@ -78,6 +80,13 @@ impl Delta {
 
     fn store(&self) -> Result<Store> {
         Store::open(&self.config.address())
+    }
+
+    fn table(&self, export: &str, name: String) -> Table {
+        let (root, folder) =
+            (self.config.path.trim_end_matches('/'), names::Paths::new(export, &name).folder);
+        let deletion_vectors = self.config.uses_vectors();
+        Table { location: format!("{root}/{folder}"), deletion_vectors, name, ..Table::default() }
     }
 }
 
@@ -118,16 +127,33 @@ impl SinkSettings for Delta {
         folders.sort();
         let mut tables = Vec::new();
         for name in folders {
-            let paths = names::Paths::new(export, &name);
-            tables.push(Table {
-                sink: String::new(),
-                location: format!("{}/{}", self.config.path.trim_end_matches('/'), paths.folder),
-                published: log::is_published(&store, &paths).await?,
-                deletion_vectors: self.config.uses_vectors(),
-                name,
-            });
+            let published = log::is_published(&store, &names::Paths::new(export, &name)).await?;
+            tables.push(Table { published, ..self.table(export, name) });
         }
         Ok(tables)
+    }
+
+    async fn tables_at(&self, of: &SinkShard, wanted: Wanted) -> Result<Option<Vec<Table>>> {
+        let Some(manifest) = DeltaPublisher::open(self, of)?.find(wanted).await? else {
+            return Ok(None);
+        };
+        let (Content { tables }, window) = (manifest.content()?, manifest.window());
+        let tables = tables.into_iter().map(|(name, at)| Table {
+            published: true,
+            version: Some(at.version),
+            window: window.number,
+            window_ms: window.at_ms,
+            ..self.table(&of.export, name)
+        });
+        Ok(Some(tables.collect()))
+    }
+
+    async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
+        Ok(Box::new(DeltaPublisher::open(self, of)?))
+    }
+
+    fn withholds(&self) -> bool {
+        true
     }
 }
 

@@ -5,6 +5,8 @@
 //!   EXPORT/TABLE/_deletes-TAG-SEQUENCE-RANDOM.parquet  keys to delete, until that is committed
 //!   EXPORT/TABLE/_delta_log/
 //!   EXPORT/_tidegate/staged/TABLE/                     its log, until it is published
+//!   EXPORT/_tidegate/pending/TABLE/                    with windows: the log that writers commit to
+//!   EXPORT/_tidegate/windows/NUMBER.json
 //!   EXPORT/_tidegate/journal/TAG/NUMBER.json
 //!   EXPORT/_tidegate/owner.json
 //! ```
@@ -36,6 +38,12 @@ impl Paths {
         Self { log: format!("{folder}/_delta_log"), staged_log, folder }
     }
 
+    /// The same table with its pending log, which is never staged.
+    pub(super) fn pending(&self) -> Self {
+        let log = self.folder.replacen('/', "/_tidegate/pending/", 1);
+        Self { folder: self.folder.clone(), staged_log: format!("{log}/staged"), log }
+    }
+
     /// Of a file that the log names by this relative URI.
     pub(super) fn file(&self, uri: &str) -> String {
         format!("{}/{}", self.folder, percent_encoding::percent_decode_str(uri).decode_utf8_lossy())
@@ -52,6 +60,10 @@ pub(super) fn owner(name: &str) -> String {
 
 pub(super) fn staged(name: &str) -> String {
     format!("{}/_tidegate/staged", export(name))
+}
+
+pub(super) fn windows(name: &str) -> String {
+    format!("{}/_tidegate/windows", export(name))
 }
 
 pub(super) fn journal(shard: &SinkShard) -> String {

@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::schema::Column;
 use crate::sinks::store::Store;
 
-/// The tables that are in use, by folder.
+/// The tables that are in use, by the path of their log.
 #[derive(Debug, Default)]
 pub(super) struct Tables(std::sync::Mutex<HashMap<String, Weak<Table>>>);
 
@@ -29,7 +29,7 @@ pub(super) struct Table {
 impl Tables {
     pub(super) fn get(&self, store: &Store, paths: Paths) -> Arc<Table> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = all.entry(paths.folder.clone()).or_default();
+        let slot = all.entry(paths.log.clone()).or_default();
         slot.upgrade().unwrap_or_else(|| {
             let log = Mutex::new(Log::new(store.clone(), paths.clone(), Tombstones::Skipped));
             let table = Arc::new(Table { paths, log, cleaned_ms: AtomicI64::new(0) });

@@ -3,14 +3,15 @@
 use std::collections::{HashMap, HashSet};
 
 use super::config::DeltaConfig;
-use super::log::{Log, State, Tombstones};
+use super::log::{self, Log, State, Tombstones};
 use super::names::{self, Paths};
 use super::vectors;
 use crate::error::Result;
 use crate::kit::parse;
 use crate::sinks::store::Store;
 
-/// Deletes what was removed or abandoned before `expiry_ms`, and cleans the log.
+/// Deletes what was removed or abandoned before `expiry_ms`, and cleans the log. `paths` are those of
+/// the real one.
 pub(super) async fn run(store: &Store, paths: &Paths, expiry_ms: i64) -> Result<()> {
     let listed = store.names_after(&paths.folder, &paths.folder, usize::MAX).await?;
     let table = paths.folder.rsplit('/').next();
@@ -20,15 +21,28 @@ pub(super) async fn run(store: &Store, paths: &Paths, expiry_ms: i64) -> Result<
         let name = parts.next().filter(|name| is_data(name))?;
         (parts.next() == table).then(|| name.to_owned())
     });
-    let old: Vec<_> = old.collect();
-    if !old.is_empty() {
-        let mut log = Log::new(store.clone(), paths.clone(), Tombstones::Kept);
-        log.refresh().await?;
-        for name in unneeded(old, log.state()?, paths, expiry_ms) {
-            store.delete(&format!("{}/{name}", paths.folder)).await?;
+    let mut old: Vec<_> = old.collect();
+    let pending = paths.pending();
+    let has_windows = log::is_published(store, &pending).await?;
+    // The log that writers commit to comes first: a file passes from there to the real one.
+    let logs: Vec<_> = has_windows.then_some(&pending).into_iter().chain([paths]).collect();
+    for (index, paths) in logs.iter().enumerate() {
+        if !old.is_empty() {
+            let mut log = Log::new(store.clone(), Paths::clone(paths), Tombstones::Kept);
+            log.refresh().await?;
+            old = unneeded(old, log.state()?, paths, expiry_ms);
+            if index == 0 {
+                drop_awaited(&mut old, log.state()?);
+            }
         }
     }
-    Log::clean(store, paths, expiry_ms).await
+    for name in old {
+        store.delete(&format!("{}/{name}", paths.folder)).await?;
+    }
+    for paths in logs {
+        Log::clean(store, paths, expiry_ms).await?;
+    }
+    Ok(())
 }
 
 /// Checkpoints and cleans the table of a collection as a writer would at `now_ms`; for benchmarks.
@@ -61,15 +75,16 @@ fn unneeded(mut names: Vec<String>, state: &State, paths: &Paths, expiry_ms: i64
         needed.extend(paths.file(path).rsplit('/').next().map(str::to_owned));
         needed.extend(vector.as_ref().and_then(vectors::file_of));
     }
-    // A file that a journal lists is needed however old it is, until its shard has committed it.
+    // Without a log, nothing says which files are the table.
+    names.retain(|name| state.version.is_some() && !needed.contains(name));
+    names
+}
+
+/// A file that a journal lists is needed however old it is, until its shard has committed it.
+fn drop_awaited(names: &mut Vec<String>, state: &State) {
     let sequences: HashMap<_, _> =
         state.app_ids().map(|id| (names::tag(id), state.txn(id))).collect();
     let is_awaited =
         |(tag, sequence): (&str, u64)| sequence > sequences.get(tag).copied().unwrap_or(0);
-    // Without a log, nothing says which files are the table.
-    let is_known = state.version.is_some();
-    names.retain(|name| {
-        is_known && !needed.contains(name) && !names::parse_file(name).is_some_and(is_awaited)
-    });
-    names
+    names.retain(|name| !names::parse_file(name).is_some_and(is_awaited));
 }

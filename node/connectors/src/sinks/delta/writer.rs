@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, Notify, OnceCell};
 
 use super::config::{DeltaConfig, Shape};
 use super::journal::{Journal, Part, fenced};
-use super::log::{Action, Add, Protocol, State, TRIES_MAX};
+use super::log::{Action, Add, Log, Protocol, State, TRIES_MAX};
 use super::names::{self, Paths};
 use super::replace::Files;
 use super::table::{Table, Tables};
@@ -90,7 +90,11 @@ impl Writer {
         if let Some(known) = lock(&self.targets).get(name) {
             return Ok(Arc::clone(known));
         }
-        let paths = Paths::new(&self.shard.export, name);
+        let mut paths = Paths::new(&self.shard.export, name);
+        if self.around.windows.is_some() {
+            Log::fork(&self.store, &paths).await?;
+            paths = paths.pending();
+        }
         let table = self.shared.get(&self.store, paths.clone());
         table.log().await?.refresh().await?;
         let target = Target { table, files: Mutex::new(Files::new(self.store.clone(), paths)) };
@@ -125,12 +129,26 @@ impl Writer {
     }
 
     /// The files that may have keys of this shard.
-    pub(super) fn files_in(&self, state: &State) -> Vec<Arc<Add>> {
+    fn files_in(&self, state: &State) -> Vec<Arc<Add>> {
         let is_ours = |file: &&Arc<Add>| {
             let tag = names::tag_of(&file.path);
             self.tags.iter().any(|it| it == tag)
         };
         state.files.values().filter(is_ours).cloned().collect()
+    }
+
+    /// The files that may be merged. A history with windows keeps published rows apart from others.
+    pub(super) fn mergeable(&self, state: &State) -> Vec<Arc<Add>> {
+        let mut files = self.files_in(state);
+        if let Some(windows) =
+            self.around.windows.as_ref().filter(|_| self.config.shape == Shape::Changes)
+        {
+            let upto = windows.published().0;
+            let is_published =
+                |(tag, sequence): (&str, u64)| tag == self.tags[0] && sequence <= upto;
+            files.retain(|file| names::parse_file(&file.path).is_some_and(is_published));
+        }
+        files
     }
 
     /// The files whose rows a change may replace.
@@ -221,6 +239,10 @@ impl Writer {
         let (has, epoch) = (state.txn(&self.app_id), state.txn(&names::epoch_id(&self.app_id)));
         if epoch > self.shard.epoch.0 {
             return Err(fenced(epoch));
+        }
+        if state.has_windows() {
+            let why = format!("the table {} has windows; its export needs [window]", part.table);
+            return Err(Error::new(ErrorKind::Config, why));
         }
         let is_same = state.metadata.as_ref().is_some_and(|it| it.id == part.table_id);
         if is_same && (has >= upto || has == part.before) {

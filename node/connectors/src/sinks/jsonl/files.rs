@@ -13,21 +13,19 @@
 //! successor found. The owner removes it itself; if it dies first, the next opening does.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind as Io, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 use tidegate_proto::Sequence;
 use tidegate_proto::v1::Progress;
 
 use super::Lines;
 use super::fence::{OwnerFolder, allow_missing, fenced};
+use super::position::{self, End, Position, stem};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{explain_io, path_part};
+use crate::kit::explain_io;
 use crate::sinks::{Committed, SinkShard};
-
-const FORMAT: u32 = 1;
 
 /// A shard's files, open for appending.
 #[derive(Debug)]
@@ -40,71 +38,13 @@ pub(super) struct Files {
     position: Position,
 }
 
-/// The content of the position file.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Position {
-    format: u32,
-    /// See [`SinkShard::uid`].
-    #[serde(default)]
-    uid: String,
-    epoch: u64,
-    /// Increases with each opening.
-    #[serde(default)]
-    opening: u64,
-    /// The last sequence in the files; 0 for none.
-    sequence: u64,
-    records: u64,
-    /// Protobuf; empty before the first change.
-    progress: Vec<u8>,
-    /// Name of the newest file; empty before the first change.
-    file: String,
-    /// Valid length of that file in bytes.
-    bytes: u64,
-    /// Where the files ended when this opening began.
-    #[serde(default)]
-    taken: End,
-}
-
-/// Where the files ended for an opening and all earlier ones.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct End {
-    opening: u64,
-    sequence: u64,
-    file: String,
-    bytes: u64,
-}
-
-impl Position {
-    fn end(&self) -> End {
-        // Files of older versions are named by epoch, and their positions have no opening.
-        let opening = self.opening.max(self.epoch);
-        let Self { sequence, file, bytes, .. } = self.clone();
-        End { opening, sequence, file, bytes }
-    }
-
-    /// See [`SinkShard::owns`].
-    fn is_of(&self, shard: &SinkShard) -> Result<bool> {
-        let remedy = "To start over, take its files away, or give the sink another `path`";
-        let delivered = Sequence(self.sequence);
-        shard.owns(&self.uid, delivered, "the folder of the jsonl sink", remedy)
-    }
-
-    /// Checks that the shard may append to the files.
-    fn admits(&self, shard: &SinkShard) -> Result<()> {
-        if self.is_of(shard)? && self.epoch > shard.epoch.0 {
-            return Err(fenced(self.epoch, shard.epoch.0));
-        }
-        Ok(())
-    }
-}
-
 impl Files {
     /// Fences earlier owners, and removes everything that no position covers.
     pub(super) fn open(folder: PathBuf, shard: &SinkShard, rotate_bytes: u64) -> Result<Self> {
         fs::create_dir_all(&folder).map_err(|error| explain("create the folder", &error))?;
         let stem = stem(shard);
         let epoch = shard.epoch.0;
-        let ours = read_position(&folder, &stem)?.is_of(shard)?;
+        let ours = Position::read(&folder, &stem)?.is_of(shard)?;
         let own_folder =
             OwnerFolder::create(&folder, &stem, epoch, if ours { epoch } else { u64::MAX })?;
         let position = Position { epoch, uid: shard.uid.clone(), ..Position::default() };
@@ -213,7 +153,7 @@ impl Files {
     }
 
     fn read_position(&self) -> Result<Position> {
-        read_position(&self.folder, &self.stem)
+        Position::read(&self.folder, &self.stem)
     }
 
     fn write_position(&mut self, position: Position) -> Result<()> {
@@ -221,7 +161,7 @@ impl Files {
             Error::new(ErrorKind::Corrupt, "encode a jsonl position").because(error)
         })?;
         let doing = |error: io::Error| explain("replace the position", &error);
-        if !self.own_folder.put(&bytes, &position_path(&self.folder, &self.stem)).map_err(doing)? {
+        if !self.own_folder.put(&bytes, &position::path(&self.folder, &self.stem)).map_err(doing)? {
             return Err(self.replaced());
         }
         sync_folder(&self.folder).map_err(doing)?;
@@ -235,7 +175,7 @@ impl Files {
         let doing = |error: io::Error| explain("remove uncommitted files", &error);
         for entry in fs::read_dir(&self.folder).map_err(doing)? {
             let name = entry.map_err(doing)?.file_name();
-            let parsed = name.to_str().and_then(|name| self.parse_name(name));
+            let parsed = name.to_str().and_then(|name| position::parse_name(&self.stem, name));
             if parsed.is_some_and(|(opening, from)| opening <= end.opening && from > end.sequence) {
                 allow_missing(fs::remove_file(self.folder.join(&name))).map_err(doing)?;
             }
@@ -260,46 +200,11 @@ impl Files {
         }
         Ok(())
     }
-
-    /// Parses opening and first sequence from the name of one of this shard's files.
-    fn parse_name(&self, name: &str) -> Option<(u64, u64)> {
-        let rest = name.strip_prefix(&self.stem)?.strip_prefix('-')?.strip_suffix(".jsonl")?;
-        let (opening, from) = rest.split_once('-')?;
-        Some((opening.parse().ok()?, from.parse().ok()?))
-    }
 }
 
 /// Checks that the shard's files, if any, belong to its export.
 pub(super) fn admits(folder: &Path, shard: &SinkShard) -> Result<()> {
-    read_position(folder, &stem(shard))?.is_of(shard).map(drop)
-}
-
-/// The common prefix of the names of a shard's files.
-fn stem(shard: &SinkShard) -> String {
-    format!("{}-{}", path_part(&shard.export), path_part(&shard.shard))
-}
-
-fn read_position(folder: &Path, stem: &str) -> Result<Position> {
-    let position: Position = match fs::read(position_path(folder, stem)) {
-        Err(error) if error.kind() == Io::NotFound => {
-            return Ok(Position { format: FORMAT, ..Position::default() });
-        }
-        Err(error) => return Err(explain("read the position", &error)),
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-            let what = "a jsonl position file does not decode; restore it";
-            Error::new(ErrorKind::Corrupt, what).because(error)
-        })?,
-    };
-    let in_folder = Path::new(&position.file).components().count() <= 1;
-    if position.format != FORMAT || !in_folder {
-        let what = "a jsonl position file has another format; upgrade the node";
-        return Err(Error::new(ErrorKind::Config, what));
-    }
-    Ok(position)
-}
-
-fn position_path(folder: &Path, stem: &str) -> PathBuf {
-    folder.join(format!("{stem}.position.json"))
+    Position::read(folder, &stem(shard))?.is_of(shard).map(drop)
 }
 
 fn append_text(path: &Path, lines: &[u8]) -> io::Result<()> {

@@ -8,8 +8,11 @@
 
 mod fence;
 mod files;
+mod position;
+mod windows;
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -19,11 +22,14 @@ use tidegate_proto::v1::Check;
 use tonic::async_trait;
 
 use self::files::{Files, explain};
+use self::windows::JsonlPublisher;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::line::LineWriter;
-use crate::sinks::{ExtendedJson, Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::{
+    ExtendedJson, Extent, Limits, Opened, Publisher, Sink, SinkBatch, SinkShard, Unit,
+};
 
 /// What errors call the target.
 const SYSTEM: &str = "the jsonl sink";
@@ -113,6 +119,15 @@ impl SinkSettings for JsonlConfig {
             Err(error) => Err(error.to_string()),
         };
         vec![check_result("jsonl", outcome)]
+    }
+
+    async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
+        let no_files = || Error::new(ErrorKind::Config, "standard output cannot have windows");
+        Ok(Box::new(JsonlPublisher::open(self.path.as_ref().ok_or_else(no_files)?, of)?))
+    }
+
+    fn folder_of_windows(&self) -> Option<PathBuf> {
+        self.path.as_ref().map(PathBuf::from)
     }
 
     fn remembers(&self) -> bool {

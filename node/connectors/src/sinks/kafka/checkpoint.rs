@@ -95,6 +95,8 @@ pub(super) struct Reader {
     patience: Duration,
     /// For each key: its newest value so far.
     newest: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// It keeps every key that it meets.
+    keeps_all: bool,
 }
 
 impl Reader {
@@ -106,6 +108,7 @@ impl Reader {
             topic: topic.to_owned(),
             patience: config.connect_timeout(),
             newest: keys.iter().map(|key| (key.clone().into_bytes(), None)).collect(),
+            keeps_all: false,
         };
         let (first, end) = reader.offsets()?;
         let mut distance = LOOK_BACK;
@@ -118,6 +121,39 @@ impl Reader {
             }
             distance = distance.saturating_mul(LOOK_BACK_GROWTH);
         }
+    }
+
+    /// Begins at the start, and has read nothing yet.
+    pub(super) fn all(config: &KafkaConfig, topic: &str) -> Result<Self> {
+        // It stays open: the broker answers as soon as there is a record.
+        let properties = [&CONSUMER[..], &[("fetch.wait.max.ms", "500")]].concat();
+        let (consumer, patience) = (Client::new(config, &properties)?, config.connect_timeout());
+        let reader = Self {
+            consumer,
+            topic: topic.to_owned(),
+            patience,
+            newest: BTreeMap::new(),
+            keeps_all: true,
+        };
+        reader.seek(reader.offsets()?.0).map_err(|error| reader.failed(&error))?;
+        Ok(reader)
+    }
+
+    /// Reads on until the checkpoint of this export with `key` has at least `sequence`; returns what
+    /// it has then.
+    pub(super) fn read_until(&mut self, key: &str, uid: &str, sequence: u64) -> Result<u64> {
+        let end = Instant::now() + self.patience;
+        loop {
+            let has = self.checkpoint(key)?.filter(|it| it.uid == uid).map_or(0, |it| it.sequence);
+            if has >= sequence || Instant::now() >= end {
+                return Ok(has);
+            }
+            self.next()?;
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.newest.keys().map(Vec::as_slice)
     }
 
     /// Reads on up to the committed record at `offset`, which waits for all transactions before it.
@@ -162,8 +198,11 @@ impl Reader {
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             match self.consumer.poll(left) {
                 Some(Ok(record)) => {
-                    let known = self.newest.entry(record.key().unwrap_or_default().to_vec());
-                    known.and_modify(|value| *value = record.payload().map(<[u8]>::to_vec));
+                    let key = record.key().unwrap_or_default();
+                    let is_kept = self.keeps_all || self.newest.contains_key(key);
+                    self.newest.extend(
+                        is_kept.then(|| (key.to_vec(), record.payload().map(<[u8]>::to_vec))),
+                    );
                     return Ok(Some(record.offset()));
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => return Ok(None),

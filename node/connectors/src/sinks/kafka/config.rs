@@ -21,6 +21,8 @@ pub(super) struct KafkaConfig {
     pub(super) topic: String,
     /// May contain `{export}`.
     pub(super) checkpoint_topic: String,
+    /// The same.
+    pub(super) windows_topic: String,
     pub(super) transactional_id_prefix: String,
     pub(super) value: ValueFormat,
     /// With [`ValueFormat::Debezium`]; the next, with the others.
@@ -100,6 +102,7 @@ impl Default for KafkaConfig {
             brokers: String::new(),
             topic: "{export}.{collection}".to_owned(),
             checkpoint_topic: "tidegate-checkpoints.{export}".to_owned(),
+            windows_topic: "tidegate-windows.{export}".to_owned(),
             transactional_id_prefix: "tidegate.".to_owned(),
             value: ValueFormat::Json,
             schema: None,
@@ -156,6 +159,7 @@ impl KafkaConfig {
             &[names::EXPORT, names::DATABASE, names::COLLECTION],
         )?;
         names::check_template("checkpoint-topic", &self.checkpoint_topic, &[names::EXPORT])?;
+        names::check_template("windows-topic", &self.windows_topic, &[names::EXPORT])?;
         let bounds = [
             ("batch-bytes", self.batch_bytes, 64 << 10, 256 << 20),
             ("batch-changes", self.batch_changes, 1, 1_000_000),

@@ -30,9 +30,9 @@ use crate::kit::path_part;
 use crate::sinks::{Committed, Extent, SinkShard};
 
 /// The key of barriers; compaction keeps one.
-const BARRIER: &str = r#"["barrier"]"#;
+pub(super) const BARRIER: &str = r#"["barrier"]"#;
 /// The value of records whose key says everything.
-const EMPTY: &[u8] = b"{}";
+pub(super) const EMPTY: &[u8] = b"{}";
 
 /// The writer of one shard.
 pub(super) struct Owner {
@@ -45,6 +45,7 @@ pub(super) struct Owner {
     pub(super) source: String,
     checkpoint_topic: String,
     checkpoint_key: String,
+    has_windows: bool,
     /// By collection: those that are known to exist.
     topics: Mutex<BTreeMap<String, Topic>>,
     /// Locked while the brokers are asked about topics, so that the next unit does not ask again.
@@ -63,7 +64,11 @@ struct Written {
 }
 
 impl Owner {
-    pub(super) fn open(config: KafkaConfig, shard: SinkShard) -> Result<(Self, Option<Committed>)> {
+    pub(super) fn open(
+        config: KafkaConfig,
+        shard: SinkShard,
+        has_windows: bool,
+    ) -> Result<(Self, Option<Committed>)> {
         let id = names::transactional_id(&config, &shard);
         let id = (config.delivery == Guarantee::ExactlyOnce).then_some(id.as_str());
         let owner = Self {
@@ -73,6 +78,7 @@ impl Owner {
             source: [&shard.export, &shard.uid, &shard.shard].map(|it| path_part(it)).join("/"),
             checkpoint_topic: names::checkpoint_topic(&config, &shard.export),
             checkpoint_key: names::checkpoint_key(&config, &shard),
+            has_windows,
             topics: Mutex::default(),
             preparing: Mutex::default(),
             written: Mutex::default(),
@@ -156,7 +162,10 @@ impl Owner {
         let topic = &self.checkpoint_topic;
         let new = records.iter().flat_map(Records::topics);
         let new = new.filter(|name| used.insert((*name).to_owned()));
-        let new: Vec<_> = new.map(names::topic_key).collect();
+        let of_sink =
+            |name| self.has_windows.then(|| names::written_key(&self.config, &self.shard, name));
+        let new: Vec<_> =
+            new.flat_map(|name| [Some(names::topic_key(name)), of_sink(name)]).flatten().collect();
         let changes = records.iter().flat_map(Records::iter);
         let all = changes.chain(new.iter().map(|key| record(topic, key, EMPTY)));
         let checkpoint = Checkpoint::new(&self.shard, extent).encode();

@@ -3,7 +3,7 @@
 //! A unit is one [`transaction`]: its [`records`], then the shard's [`checkpoint`] in a compacted topic.
 //! [`fence`] separates owners, [`producer`] writes, and [`topics`] creates what is missing.
 //! [`client`] has what all clients of the library share, and [`errors`] explains their errors. [`typed`]
-//! values have a schema in a [`registry`].
+//! values have a schema in a [`registry`], and [`windows`] name offsets.
 //! The library's calls block, so they run on threads that may.
 //!
 //! Memory: the records of up to three units of `batch-bytes`, and the library's copy of the one that
@@ -25,6 +25,7 @@ mod topics;
 mod trace;
 mod transaction;
 mod typed;
+mod windows;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,10 +37,11 @@ use self::config::{KafkaConfig, ValueFormat};
 use self::fence::Owner;
 use self::registry::Registry;
 use self::transaction::Transaction;
+use self::windows::KafkaPublisher;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
-use crate::sinks::{Limits, Opened, Sink, SinkShard, Unit};
+use crate::sinks::{Limits, Opened, Publisher, Sink, SinkShard, Surroundings, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "Kafka";
@@ -59,8 +61,13 @@ inventory::submit!(SinkKind {
 #[async_trait]
 impl SinkSettings for KafkaConfig {
     async fn open(&self, shard: &SinkShard) -> Result<Opened> {
-        let (config, shard) = (self.clone(), shard.clone());
-        let (owner, committed) = blocking(SYSTEM, move || Owner::open(config, shard)).await?;
+        self.open_in(shard, Surroundings::default()).await
+    }
+
+    async fn open_in(&self, shard: &SinkShard, around: Surroundings) -> Result<Opened> {
+        let (config, shard, has_windows) = (self.clone(), shard.clone(), around.windows.is_some());
+        let (owner, committed) =
+            blocking(SYSTEM, move || Owner::open(config, shard, has_windows)).await?;
         Ok(Opened { sink: Box::new(KafkaSink(Arc::new(owner))), committed })
     }
 
@@ -80,6 +87,10 @@ impl SinkSettings for KafkaConfig {
                 .push(check_result("schema registry", checked.await.map_err(|it| it.to_string())));
         }
         checks
+    }
+
+    async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
+        Ok(Box::new(KafkaPublisher::new(self, of)))
     }
 
     fn needs_shared_schemas(&self) -> bool {

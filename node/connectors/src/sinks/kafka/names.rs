@@ -49,6 +49,36 @@ pub(super) fn topic_key(topic: &str) -> String {
     json!(["topic", topic]).to_string()
 }
 
+pub(super) fn windows_topic(config: &KafkaConfig, export: &str) -> String {
+    legal(config.windows_topic.replace(EXPORT, export))
+}
+
+pub(super) fn window_key(config: &KafkaConfig, of: &SinkShard, number: u64) -> String {
+    json!(["window", of.export, of.sink, config.topic, number]).to_string()
+}
+
+/// The key of a copy of the last window, in the checkpoint topic.
+pub(super) fn last_window_key(config: &KafkaConfig, of: &SinkShard) -> String {
+    json!(["window", of.export, of.sink, config.topic]).to_string()
+}
+
+/// The key of the record that says that windows of this sink have changes in `topic`.
+pub(super) fn written_key(config: &KafkaConfig, of: &SinkShard, topic: &str) -> String {
+    json!(["written", of.export, of.sink, config.topic, topic]).to_string()
+}
+
+/// The topic, if `key` is such a key.
+pub(super) fn written_topic(config: &KafkaConfig, of: &SinkShard, key: &[u8]) -> Option<String> {
+    let [.., topic]: [String; 5] = serde_json::from_slice(key).ok()?;
+    (written_key(config, of, &topic).as_bytes() == key).then_some(topic)
+}
+
+/// The transactional id of whoever publishes windows.
+pub(super) fn committer_id(config: &KafkaConfig, of: &SinkShard) -> String {
+    let last = checkpoint_topic(config, &of.export) + &last_window_key(config, of);
+    format!("{}{}.{}", config.transactional_id_prefix, of.export, hash(&last))
+}
+
 /// The same for all who write the same checkpoint, and only for these.
 pub(super) fn transactional_id(config: &KafkaConfig, shard: &SinkShard) -> String {
     let checkpoint = checkpoint_topic(config, &shard.export) + &checkpoint_key(config, shard);

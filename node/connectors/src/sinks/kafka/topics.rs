@@ -65,11 +65,17 @@ impl<'a> Topics<'a> {
         }
         match self.property(&admin, name, "cleanup.policy")? {
             Some(policy) if policy != "compact" => Err(refuse(format!(
-                "the topic {name} would forget checkpoints, and changes would be written again; \
-                 set its cleanup.policy to compact"
+                "the topic {name} would forget how far the export is, and changes would be written \
+                 again; set its cleanup.policy to compact"
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// Also if the user may not read that.
+    pub(super) fn is_compacted(&self, name: &str) -> Result<bool> {
+        let policy = self.property(&Admin::new(self.config, &[])?, name, "cleanup.policy")?;
+        Ok(policy.is_none_or(|it| it.contains("compact")))
     }
 
     /// Returns all of `names`.

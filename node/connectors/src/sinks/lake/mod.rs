@@ -5,7 +5,7 @@
 //! not exist for them. [`chain`] separates the owners of a shard, and [`claim`] the exports of one
 //! name. [`gather`] and [`encode`] build files from [`rows`]; [`shred`] decides which fields of
 //! documents get columns, [`columns`] fills these, and [`form`] writes documents as JSON instead.
-//! [`sweep`] deletes files that were never committed.
+//! [`sweep`] deletes files that were never committed, and [`windows`] lists those of a window.
 //!
 //! Memory: for each collection, the rows of one row group and the encoded bytes of earlier ones;
 //! all of it together less than `target-file-bytes`.
@@ -22,7 +22,9 @@ mod names;
 mod rows;
 mod shred;
 mod sweep;
+mod windows;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,11 +39,12 @@ use self::encode::FileSettings;
 use self::gather::{OpenFiles, Sealed};
 pub use self::manifest::read_manifest;
 use self::sweep::Sweeper;
+use self::windows::LakePublisher;
 use crate::error::Result;
 use crate::kit::{clock, compute, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
-use crate::sinks::store::Store;
-use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::store::{Location, Store};
+use crate::sinks::{Extent, Limits, Opened, Publisher, Sink, SinkBatch, SinkShard, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "the lake";
@@ -99,6 +102,15 @@ impl SinkSettings for LakeConfig {
         self.address().answers().await
     }
 
+    async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
+        Ok(Box::new(LakePublisher::open(self, of)?))
+    }
+
+    fn folder_of_windows(&self) -> Option<PathBuf> {
+        let Ok(Location::Folder(folder)) = self.address().location() else { return None };
+        Some(folder)
+    }
+
     fn advice(&self, shards: usize) -> Option<Check> {
         let files = shards as u64 * DAY_MS / self.delay_ms.max(1);
         let detail = format!(
@@ -134,6 +146,10 @@ struct Tail {
 impl Sink for LakeSink {
     fn limits(&self) -> Limits {
         self.limits
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
     }
 
     fn unit(&self) -> Box<dyn Unit> {

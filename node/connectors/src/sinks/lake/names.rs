@@ -3,6 +3,7 @@
 //! ```text
 //!   EXPORT/data/COLLECTION/SHARD-EPOCH-FROM-TO.parquet
 //!   EXPORT/manifest/SHARD/NUMBER.json                     20 digits
+//!   EXPORT/windows/NUMBER.json
 //!   EXPORT/owner.json                                     once anything is delivered
 //! ```
 
@@ -17,6 +18,11 @@ pub(super) fn data_folder(export: &str) -> String {
 /// The claim of an export's folder.
 pub(super) fn owner(export: &str) -> String {
     format!("{}/owner.json", path_part(export))
+}
+
+/// The folder of the manifests of windows.
+pub(super) fn windows(export: &str) -> String {
+    format!("{}/windows", path_part(export))
 }
 
 /// The folder of a shard's manifests.

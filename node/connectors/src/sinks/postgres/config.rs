@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::names;
 use crate::error::{Error, ErrorKind, Result};
@@ -87,7 +87,7 @@ pub struct PostgresConfig {
 }
 
 /// How changes are written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Mode {
     /// One row per key, with its current document.
@@ -98,7 +98,7 @@ pub(super) enum Mode {
 }
 
 /// A part of documents with a column of its own.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Column {
     /// The column's name.
@@ -125,7 +125,7 @@ impl Default for Inferred {
 }
 
 /// A path in a document: field names separated by dots, or as a list.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(untagged)]
 enum Path {
     Dotted(String),
@@ -133,7 +133,7 @@ enum Path {
 }
 
 /// The types a column can have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum ColumnType {
     Text,

@@ -11,6 +11,8 @@
 //! and only by the last one that opened it: of two owners with the same epoch, one has been
 //! replaced.
 
+use std::collections::BTreeMap;
+
 use prost::Message as _;
 use tidegate_proto::Sequence;
 use tidegate_proto::v1::Progress;
@@ -21,6 +23,7 @@ use super::connect::APPLICATION;
 use super::gather::Sealed;
 use super::names::{constant, quoted};
 use super::pooler::Pooling;
+use super::tables::qualified;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sinks::{Committed, SinkShard};
 
@@ -52,8 +55,8 @@ impl Fence {
     /// Takes the row from an owner with this epoch or an older one, and ends that owner's session.
     pub(super) async fn take(session: &Session, schema: &str, shard: &SinkShard) -> Result<Self> {
         let doing = "claim the checkpoint row";
-        let table = format!("{}.{}", quoted(schema), quoted(TABLE));
-        create_table(session, schema, &table).await?;
+        let table = qualified(schema, TABLE);
+        create_table(session, schema).await?;
         let epoch = whole(shard.epoch.0)?;
         let key = RowKey::of(shard);
         if session.pooling == Pooling::None {
@@ -226,7 +229,7 @@ pub(super) async fn admits_export(
     schema: &str,
     shard: &SinkShard,
 ) -> Result<()> {
-    let table = format!("{}.{}", quoted(schema), quoted(TABLE));
+    let table = qualified(schema, TABLE);
     let found = "SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass($1) \
                  AND attname = 'uid' AND NOT attisdropped)";
     let found = session.one("look for the checkpoint table", found, &[&table]).await?;
@@ -234,6 +237,20 @@ pub(super) async fn admits_export(
         return Ok(());
     }
     check_not_delivered(session, &table, &RowKey::of(shard), shard).await
+}
+
+/// The id and the sequence of each row of an export's sink, by shard.
+pub(super) async fn rows_of(
+    session: &Session,
+    schema: &str,
+    of: &SinkShard,
+) -> Result<BTreeMap<String, (i32, u64)>> {
+    let table = qualified(schema, TABLE);
+    let sql =
+        format!("SELECT shard, id, sequence FROM {table} WHERE (export, sink, uid) = ($1, $2, $3)");
+    let rows =
+        session.all("read the checkpoint rows", &sql, &[&of.export, &of.sink, &of.uid]).await?;
+    rows.iter().map(|row| Ok((get(row, 0)?, (get(row, 1)?, counted(row, 2)?)))).collect()
 }
 
 /// Checks that no other export of the same name has delivered.
@@ -268,7 +285,8 @@ fn remedy(table: &str, shard: &SinkShard) -> String {
 }
 
 /// Creates schema and table if they are missing. If they exist, no right to create any is needed.
-async fn create_table(session: &Session, schema: &str, table: &str) -> Result<()> {
+pub(super) async fn create_table(session: &Session, schema: &str) -> Result<()> {
+    let table = qualified(schema, TABLE);
     let (doing, begin) = ("create the checkpoint table", session.begin());
     let found = "SELECT to_regnamespace($1) IS NOT NULL, to_regclass($2) IS NOT NULL, \
                  EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass($2) \

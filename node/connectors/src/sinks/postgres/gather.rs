@@ -36,7 +36,7 @@ pub(super) struct Sealed {
 }
 
 /// The rows of one table.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct TableRows {
     pub(super) table: String,
     /// The table's number in the transaction.
@@ -65,6 +65,8 @@ pub(super) struct TableNaming {
     /// The setting `table` of the export file.
     pub(super) template: String,
     pub(super) shard: SinkShard,
+    /// Rows wait in a table of their own until their window is published.
+    pub(super) has_windows: bool,
 }
 
 impl TableNaming {
@@ -196,7 +198,7 @@ impl<'a> Rows<'a> {
         if layout.mode == Mode::Append && rows.iter().any(|(_, row)| row.place.part > 0) {
             layout = Arc::new(layout.with_parts());
         }
-        let staged_for = (layout.mode == Mode::Upsert).then_some(number);
+        let staged_for = (layout.mode == Mode::Upsert || self.naming.has_windows).then_some(number);
         let mut encoder = Encoder::new(&layout, self.shard, staged_for);
         for (_, row) in rows {
             encoder.push(*row)?;

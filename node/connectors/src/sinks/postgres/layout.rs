@@ -1,5 +1,7 @@
 //! The columns of a table, and the SQL for them.
 
+use serde::{Deserialize, Serialize};
+
 use super::config::{Column, Mode, PostgresConfig};
 use super::names::{constant, quoted};
 use super::staging::{self, Capacity};
@@ -12,7 +14,7 @@ pub(super) const OWNER_PREFIX: &str = "tidegate: export ";
 const STAGED: &str = "tidegate_table = $1";
 
 /// One column.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum Cell {
     /// The key as readable text.
     Key,
@@ -83,10 +85,11 @@ impl Cell {
     }
 }
 
-/// The columns of a table, in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The columns of a table, in order. Stored as JSON with rows that wait for a window: rename nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Layout {
     pub(super) mode: Mode,
+    #[serde(skip)]
     pub(super) extended_json: Option<ExtendedJson>,
     /// The owner that is named in the comment of [`Cell::Shard`], if keys of two owners could
     /// collide.
@@ -183,19 +186,21 @@ impl Layout {
     /// of different shards are not comparable. There the later write is newer, because a shard is
     /// only written once all earlier shards with its keys are complete.
     pub(super) fn merge(&self, table: &str, staging: &str) -> String {
-        let set: Vec<_> = self
-            .cells
-            .iter()
-            .map(|cell| quoted(cell.name()))
-            .map(|name| format!("{name} = EXCLUDED.{name}"))
-            .collect();
+        let (names, staged, replace) = (self.names(), self.staged_names(), self.on_conflict(""));
         format!(
-            "INSERT INTO {table} AS old ({}) SELECT {} FROM {staging} \
-             WHERE {STAGED} AND document IS NOT NULL ON CONFLICT (tidegate_key) DO UPDATE SET {} \
+            "INSERT INTO {table} AS old ({names}) SELECT {staged} FROM {staging} \
+             WHERE {STAGED} AND document IS NOT NULL {replace}"
+        )
+    }
+
+    /// The end of a merge. `more` are further assignments, each after a comma.
+    pub(super) fn on_conflict(&self, more: &str) -> String {
+        let names = self.cells.iter().map(|cell| quoted(cell.name()));
+        let set: Vec<_> = names.map(|name| format!("{name} = EXCLUDED.{name}")).collect();
+        format!(
+            "ON CONFLICT (tidegate_key) DO UPDATE SET {}{more} \
              WHERE old.tidegate_shard <> EXCLUDED.tidegate_shard \
              OR old.tidegate_sequence < EXCLUDED.tidegate_sequence",
-            self.names(),
-            self.staged_names(),
             set.join(", "),
         )
     }
@@ -218,13 +223,13 @@ impl Layout {
         )
     }
 
-    fn names(&self) -> String {
+    pub(super) fn names(&self) -> String {
         let names = self.cells.iter().map(|cell| quoted(cell.name()));
         names.collect::<Vec<_>>().join(", ")
     }
 
     /// The names of the columns in a staging table, which serves many tables.
-    fn staged_names(&self) -> String {
+    pub(super) fn staged_names(&self) -> String {
         let mut capacity = Capacity::default();
         let names = self.cells.iter().map(|cell| match cell.is_part() {
             true => quoted(&capacity.take(cell.sql_type())),

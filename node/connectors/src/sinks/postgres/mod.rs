@@ -6,7 +6,7 @@
 //! finds fields that should have columns, [`encode`] builds rows as defined by [`layout`], and
 //! [`convert`] converts values. [`tables`] creates what is missing, [`staging`] receives rows,
 //! [`write`] runs a transaction, and [`commits`] retries it. [`pooler`] detects poolers, and
-//! [`errors`] explains the server's errors.
+//! [`errors`] explains the server's errors. With [`windows`], rows are [`pending`] at first.
 //!
 //! Snapshot rows need no special treatment: they never follow a newer change of their key, and
 //! sequences order both. So the last write is correct, and a delete leaves nothing behind.
@@ -27,11 +27,13 @@ mod infer;
 mod layout;
 mod names;
 mod numeric;
+mod pending;
 mod pooler;
 mod rights;
 mod staging;
 mod tables;
 mod tls;
+mod windows;
 mod write;
 
 use std::sync::Arc;
@@ -46,11 +48,14 @@ use self::commits::Committer;
 pub use self::config::PostgresConfig;
 use self::gather::{PendingBatches, Sealed, TableNaming};
 use self::infer::Columns;
+use self::windows::PostgresPublisher;
 use self::write::ClaimedSession;
 use crate::error::Result;
 use crate::kit::{self, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
-use crate::sinks::{Extent, Limits, Opened, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::{
+    Extent, Limits, Opened, Publisher, Sink, SinkBatch, SinkShard, Surroundings, Unit,
+};
 
 /// What errors call the target.
 const SYSTEM: &str = "the database";
@@ -71,7 +76,13 @@ inventory::submit!(SinkKind {
 #[async_trait]
 impl SinkSettings for PostgresConfig {
     async fn open(&self, shard: &SinkShard) -> Result<Opened> {
-        let naming = TableNaming { template: self.table.clone(), shard: shard.clone() };
+        self.open_in(shard, Surroundings::default()).await
+    }
+
+    async fn open_in(&self, shard: &SinkShard, around: Surroundings) -> Result<Opened> {
+        let has_windows = around.windows.is_some();
+        let naming =
+            TableNaming { template: self.table.clone(), shard: shard.clone(), has_windows };
         let session = ClaimedSession::open(self, &naming).await?;
         let (committed, row) = (session.claim.committed()?, session.claim.id);
         let columns = Arc::new(Columns::new(self, &naming.shard));
@@ -89,6 +100,14 @@ impl SinkSettings for PostgresConfig {
 
     async fn check(&self) -> Vec<Check> {
         check::check(self).await
+    }
+
+    async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
+        Ok(Box::new(PostgresPublisher::open(self, of).await?))
+    }
+
+    fn withholds(&self) -> bool {
+        true
     }
 }
 

@@ -15,6 +15,7 @@ use crate::error::Result;
 pub(super) const TABLE: &str = "tidegate_table";
 /// Most columns for parts of documents in a staging table, unless a single table needs more.
 const COLUMNS_MAX: usize = 1000;
+static OPTIONAL: [Cell; 2] = [Cell::Part, Cell::Details];
 
 /// The number of columns for parts of documents, by type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +56,9 @@ impl Capacity {
     /// Returns the SQL for a staging table for rows of `layout` and similar ones. Each commit
     /// empties it.
     fn create(&self, staging: &str, layout: &Layout) -> String {
-        let own = layout.cells.iter().filter(|cell| !cell.is_part());
+        // Rows of one session may differ in these two.
+        let own = layout.cells.iter().filter(|it| !it.is_part() && !OPTIONAL.contains(it));
+        let own = own.chain(&OPTIONAL);
         let own = own.map(|cell: &Cell| format!(", {} {}", quoted(cell.name()), cell.sql_type()));
         let parts = self.0.iter().flat_map(|(kind, count)| {
             (1..=*count).map(move |number| format!(", \"{kind} {number}\" {kind}"))

@@ -93,8 +93,17 @@ pub(super) async fn clear_unique_columns(
     let Some(Table { layout, merge: Some(merge), .. }) = session.tables.get(name) else {
         return Ok(());
     };
-    let (qualified, doing) =
-        (qualified(schema, name), "clear unique columns of rows that are replaced");
+    clear_unique(session, &qualified(schema, name), layout, (&merge.staging, number)).await
+}
+
+/// The same for the rows with this number in any staging table.
+pub(super) async fn clear_unique(
+    session: &Session,
+    qualified: &str,
+    layout: &Layout,
+    (staging, number): (&str, i32),
+) -> Result<()> {
+    let doing = "clear unique columns of rows that are replaced";
     let rows = session.all(doing, CLEARABLE, &[&qualified]).await?;
     let mut columns = rows.iter().map(|row| get(row, 0)).collect::<Result<Vec<String>>>()?;
     // Only clear columns that the merge writes, and never the key.
@@ -103,7 +112,7 @@ pub(super) async fn clear_unique_columns(
         own.is_some_and(|cell| cell.is_part() || matches!(cell, Cell::Document))
     });
     if !columns.is_empty() {
-        let clear = Layout::clear(&qualified, &merge.staging, &columns);
+        let clear = Layout::clear(qualified, staging, &columns);
         session.execute(doing, &clear, &[&number]).await?;
     }
     Ok(())
@@ -189,7 +198,11 @@ async fn prepare_staged(
 }
 
 /// Creates the table if it is missing, and adds missing columns for parts of documents.
-async fn create_missing(session: &Session, qualified: &str, layout: &Layout) -> Result<()> {
+pub(super) async fn create_missing(
+    session: &Session,
+    qualified: &str,
+    layout: &Layout,
+) -> Result<()> {
     let mut existing = existing_columns(session, qualified).await?;
     if existing.is_empty() {
         create(session, qualified, layout).await?;
@@ -230,6 +243,25 @@ async fn create_missing(session: &Session, qualified: &str, layout: &Layout) -> 
         }
     }
     Ok(())
+}
+
+/// Adds a column that no layout has, unless it exists.
+pub(super) async fn add_own_column(
+    session: &Session,
+    qualified: &str,
+    name: &str,
+    kind: &str,
+) -> Result<()> {
+    if existing_columns(session, qualified).await?.iter().any(|column| column.name == name) {
+        return Ok(());
+    }
+    let add = format!("ALTER TABLE {qualified} ADD COLUMN IF NOT EXISTS {name} {kind}");
+    session
+        .run(
+            "add a column",
+            &format!("{}; {CREATION_LOCK}; {LOCK_TIMEOUT}; {add}; COMMIT", session.begin()),
+        )
+        .await
 }
 
 /// Extends the primary key, so that a change may have several rows. Existing rows do not change.
@@ -293,7 +325,10 @@ const TABLE_COLUMNS: &str = "SELECT attname::text, format_type(atttypid, atttypm
     WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped";
 
 /// The columns of a table; empty if it does not exist.
-async fn existing_columns(session: &Session, qualified: &str) -> Result<Vec<ExistingColumn>> {
+pub(super) async fn existing_columns(
+    session: &Session,
+    qualified: &str,
+) -> Result<Vec<ExistingColumn>> {
     let rows = session.all("query the columns of a table", TABLE_COLUMNS, &[&qualified]).await?;
     rows.iter().map(ExistingColumn::read).collect()
 }
@@ -304,6 +339,6 @@ impl ExistingColumn {
     }
 }
 
-fn qualified(schema: &str, name: &str) -> String {
+pub(super) fn qualified(schema: &str, name: &str) -> String {
     format!("{}.{}", quoted(schema), quoted(name))
 }

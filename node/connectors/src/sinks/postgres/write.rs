@@ -5,6 +5,7 @@ use super::config::PostgresConfig;
 use super::errors::{explain, is_conflict};
 use super::fence::Fence;
 use super::gather::{Sealed, TableNaming, TableRows};
+use super::pending::Pending;
 use super::tables::{self, Merge};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -12,6 +13,8 @@ use crate::error::{Error, ErrorKind, Result};
 pub(super) struct ClaimedSession {
     session: Session,
     pub(super) claim: Fence,
+    /// With windows, rows go there.
+    pending: Option<Pending>,
 }
 
 /// Why a transaction failed.
@@ -37,7 +40,12 @@ impl ClaimedSession {
     pub(super) async fn open(config: &PostgresConfig, naming: &TableNaming) -> Result<Self> {
         let session = Session::connect(config).await?;
         let claim = Fence::take(&session, &config.schema, &naming.shard).await?;
-        Ok(Self { session, claim })
+        let pending = Pending::new(&config.schema);
+        match naming.has_windows {
+            true => pending.create(&session).await?,
+            false => pending.check_none(&session, claim.id).await?,
+        }
+        Ok(Self { session, claim, pending: naming.has_windows.then_some(pending) })
     }
 
     /// Writes `sealed`, all or nothing. The session must not be used after an error, except for
@@ -48,7 +56,7 @@ impl ClaimedSession {
         sealed: &Sealed,
     ) -> Result<(), Failure> {
         tables::forget(&mut self.session);
-        for TableRows { table, layout, .. } in &sealed.tables {
+        for TableRows { table, layout, .. } in self.direct(sealed) {
             tables::prepare(&mut self.session, &config.schema, table, layout).await?;
         }
         let mut conflict = None;
@@ -64,6 +72,11 @@ impl ClaimedSession {
         conflict.map_or(Ok(()), Err)
     }
 
+    /// The rows that go straight to their tables.
+    fn direct<'a>(&self, sealed: &'a Sealed) -> &'a [TableRows] {
+        if self.pending.is_some() { &[] } else { &sealed.tables }
+    }
+
     /// Returns an error if a row conflicts with another one; the transaction is then still open.
     async fn transact(
         &self,
@@ -75,7 +88,10 @@ impl ClaimedSession {
         let begin = format!("{}; SET CONSTRAINTS ALL DEFERRED", self.session.begin());
         self.session.run("begin", &begin).await?;
         let mut dropped = None;
-        for rows in &sealed.tables {
+        if let Some(pending) = &self.pending {
+            pending.add(&self.session, self.claim.id, sealed).await?;
+        }
+        for rows in self.direct(sealed) {
             match self.put(config, rows, order).await? {
                 Put::All => {}
                 Put::Some(error) => dropped = Some(error),

@@ -4,6 +4,7 @@ mod address;
 mod buckets;
 mod check;
 mod credentials;
+mod manifests;
 #[cfg(test)]
 pub(super) mod test_server;
 
@@ -22,6 +23,7 @@ use object_store::{ListResult, ObjectMeta, ObjectStore, ObjectStoreExt as _, Put
 #[cfg(test)]
 pub(super) use self::address::Service;
 pub(super) use self::address::{Address, Location};
+pub(super) use self::manifests::Manifests;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{explain_io, tls};
 
@@ -52,18 +54,7 @@ impl Store {
     pub(super) fn open(address: &Address<'_>) -> Result<Self> {
         let name = address.name;
         match address.location()? {
-            Location::Folder(folder) => {
-                std::fs::create_dir_all(&folder).map_err(|error| {
-                    let (kind, advice) = explain_io(error.kind());
-                    let what = format!("create the folder {} of {name}{advice}", folder.display());
-                    Error::new(kind, what).because(error)
-                })?;
-                let local = LocalFileSystem::new_with_prefix(&folder)
-                    .map_err(|error| explain(&format!("open the folder of {name}"), error))?;
-                // Files and folders are synced before a write returns.
-                let objects = Arc::new(local.with_fsync(true));
-                Ok(Self { objects, root: Path::default(), remote: false, name })
-            }
+            Location::Folder(folder) => Self::folder(&folder, name),
             Location::Bucket { service, bucket, prefix } => {
                 let root = Path::parse(&prefix).map_err(|error| {
                     Error::new(ErrorKind::Config, format!("parse the prefix in `path` of {name}"))
@@ -73,6 +64,20 @@ impl Store {
                 Ok(Self { objects, root, remote: true, name })
             }
         }
+    }
+
+    /// Opens a folder on a local disk, and creates it. `name` is what errors call it.
+    pub(super) fn folder(folder: &std::path::Path, name: &'static str) -> Result<Self> {
+        std::fs::create_dir_all(folder).map_err(|error| {
+            let (kind, advice) = explain_io(error.kind());
+            let what = format!("create the folder {} of {name}{advice}", folder.display());
+            Error::new(kind, what).because(error)
+        })?;
+        let local = LocalFileSystem::new_with_prefix(folder)
+            .map_err(|error| explain(&format!("open the folder of {name}"), error))?;
+        // Files and folders are synced before a write returns.
+        let objects = Arc::new(local.with_fsync(true));
+        Ok(Self { objects, root: Path::default(), remote: false, name })
     }
 
     /// Writes a file, replacing any existing one. It is durable when the call returns.

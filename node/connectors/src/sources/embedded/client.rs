@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, async_trait};
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{backoff, parse, tls};
+use crate::kit::{backoff, clock, parse, tls};
 use crate::sources::config::{SourceConfig, SourceKind, SourceSettings};
 use crate::sources::embedded::chunk::Chunk;
 use crate::sources::embedded::config::EmbeddedConfig;
@@ -96,7 +96,7 @@ impl Embedded {
         Error::new(kind, why)
     }
 
-    async fn describe(&self) -> Result<DescribeResponse> {
+    pub(super) async fn describe(&self) -> Result<DescribeResponse> {
         let answer = self.documents().describe(DescribeRequest {}).await;
         answer.map(tonic::Response::into_inner).map_err(|status| self.explain("describe", &status))
     }
@@ -119,6 +119,10 @@ impl Source for Embedded {
             upto: (shard + 1) * slots / self.shards,
         };
         Ok((0..self.shards).map(|shard| spec_of(range(shard))).collect())
+    }
+
+    async fn now_ms(&self) -> Result<Option<i64>> {
+        Ok(Some(time_of(&self.describe().await?)))
     }
 
     fn split(&self, shard: &ShardSpec) -> Result<[ShardSpec; 2]> {
@@ -212,6 +216,11 @@ impl Position {
         let why = "the position of an embedded source must have the form STORE:REVISION";
         parsed.ok_or_else(|| Error::new(ErrorKind::Corrupt, why))
     }
+}
+
+/// An older store does not tell its time, so ours has to do.
+pub(super) fn time_of(store: &DescribeResponse) -> i64 {
+    if store.now_ms == 0 { clock::now_ms() } else { store.now_ms }
 }
 
 fn spec_of(range: SlotRange) -> ShardSpec {

@@ -42,7 +42,7 @@ impl<'a> Commit<'a> {
             core,
             before: head,
             head,
-            now_ms: (core.options.now_ms)(),
+            now_ms: *core.writing_ms().get_or_insert_with(core.options.now_ms),
             batch: WriteBatch::default(),
             touched: HashMap::new(),
             counts: HashMap::new(),

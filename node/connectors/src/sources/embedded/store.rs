@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use rocksdb::{
@@ -89,6 +89,8 @@ pub(super) struct Core {
     id: String,
     /// Whether RocksDB's blob garbage collection is on.
     blob_gc: AtomicBool,
+    /// The time of the commit that is being written, until the head has it.
+    writing_ms: Mutex<Option<i64>>,
 }
 
 impl Store {
@@ -160,8 +162,11 @@ impl Store {
     /// Figures of the store as a whole.
     #[must_use]
     pub fn describe(&self) -> DescribeResponse {
+        // Before the head, which then has all earlier commits.
+        let now_ms = self.core.writing_ms().unwrap_or_else(self.core.options.now_ms);
         let head = *self.head.borrow();
         DescribeResponse {
+            now_ms,
             store_id: self.core.id.clone(),
             slots: u32::from(SLOTS),
             revision: head.last.0,
@@ -203,6 +208,10 @@ impl Drop for Store {
 }
 
 impl Core {
+    pub(super) fn writing_ms(&self) -> MutexGuard<'_, Option<i64>> {
+        self.writing_ms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn open(options: StoreOptions) -> Result<Self, StoreError> {
         let dir = options.dir.display();
         fs::create_dir_all(&options.dir).map_err(|error| {
@@ -210,7 +219,7 @@ impl Core {
         })?;
         let db = DB::open(&settings(), &options.dir).map_err(|e| explain(&options.dir, &e))?;
         let id = check_format(&db)?;
-        Ok(Self { db, options, id, blob_gc: AtomicBool::new(false) })
+        Ok(Self { db, options, id, blob_gc: AtomicBool::new(false), writing_ms: Mutex::default() })
     }
 
     /// Turns RocksDB's blob garbage collection on when half of all blob bytes are garbage, and off

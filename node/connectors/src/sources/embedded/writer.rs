@@ -101,6 +101,7 @@ impl Writer {
         };
         assert!(head.last >= before.last, "revisions only grow");
         self.head.send_replace(head);
+        *self.core.writing_ms() = None;
         answer(group, answers.into_iter());
         // Only when a block of the log has been closed.
         if head.blocked > before.blocked { self.core.adjust_blob_gc() } else { Ok(()) }

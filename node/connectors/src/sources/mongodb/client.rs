@@ -23,9 +23,9 @@ use super::config::{MongodbConfig, SECTION, refuse};
 use super::errors::Failure;
 use super::reply::Reply;
 use super::url;
-use crate::bson::{Document, Malformed};
+use crate::bson::{Bson, Document, Malformed};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{resolve, tls};
+use crate::kit::{clock, resolve, tls};
 
 /// Defaults of `serverSelectionTimeoutMS`, `connectTimeoutMS` and `heartbeatFrequencyMS`. A server that
 /// is silent for the sum of the last two is given up.
@@ -65,6 +65,8 @@ pub(super) struct Hello {
     /// The cluster time of its last write; 0 without a replica set.
     pub(super) time: u64,
     pub(super) is_sharded: bool,
+    /// How far its clock is ahead of ours.
+    pub(super) ahead_ms: i64,
 }
 
 impl Connector {
@@ -149,7 +151,11 @@ impl Client {
         let reply = self.run("reach MongoDB", "admin", rawdoc! { "hello": 1 }).await?;
         let reply = Document::new(&reply)?;
         let time = reply.get("operationTime").timestamp().unwrap_or(0);
-        Ok(Hello { time, is_sharded: reply.get("msg").text() == Some("isdbgrid") })
+        let ahead_ms = match reply.get("localTime") {
+            Bson::Date(ms) => ms.saturating_sub(clock::now_ms()),
+            _ => 0,
+        };
+        Ok(Hello { time, ahead_ms, is_sharded: reply.get("msg").text() == Some("isdbgrid") })
     }
 
     /// Runs a command without a cursor on the primary, and returns the BSON of its reply.

@@ -49,7 +49,7 @@ use self::plan::Plan;
 use self::position::Position;
 use self::selection::Selection;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kit::{backoff, parse};
+use crate::kit::{backoff, clock, parse};
 use crate::sources::config::{SourceConfig, SourceKind, SourceSettings};
 use crate::sources::{Anchor, ChangeStream, ChunkReader, Rows, Source, SourceTraits};
 
@@ -123,6 +123,11 @@ impl Source for Mongodb {
 
     async fn answers(&self) -> bool {
         async { self.connector.client().await?.hello().await }.await.is_ok()
+    }
+
+    async fn now_ms(&self) -> Result<Option<i64>> {
+        let ahead_ms = self.connector.client().await?.hello().await?.ahead_ms;
+        Ok(Some(clock::now_ms() + ahead_ms))
     }
 
     async fn anchor(&self, shard: &ShardSpec) -> Result<Anchor> {

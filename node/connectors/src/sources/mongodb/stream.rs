@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use prost::Message as _;
 use tidegate_proto::BatchBuilder;
-use tidegate_proto::v1::{GapKind, Operation};
+use tidegate_proto::v1::{GapKind, Interval, Operation};
 use tokio::sync::{mpsc, watch};
 use tonic::async_trait;
 
-use super::client::Client;
+use super::client::{Client, Hello};
 use super::errors::EVENT_MISSING;
 use super::event::Event;
 use super::lookup::Pending;
@@ -17,14 +17,14 @@ use super::oplog::{self, Oplog};
 use super::output::Output;
 use super::pipeline::Pipeline;
 use super::position::Position;
-use super::reply::timestamp;
+use super::reply::{milliseconds, timestamp};
 use super::selection::Selection;
 use super::watcher::{Portion, Watcher, ended};
 use super::{Mongodb, ReadTime};
 use crate::bson::{Document, Malformed};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::OwnedTask;
-use crate::sources::{ChangeStream, Loss, Read};
+use crate::sources::{ChangeStream, Loss, Read, Stop, Stopping};
 
 pub(super) struct Stream {
     selection: Arc<Selection>,
@@ -41,6 +41,10 @@ pub(super) struct Stream {
     /// The BSON of the last change's namespace, and its name if it is selected.
     collection: (Vec<u8>, Option<String>),
     output: Output,
+    stop: Option<Stop>,
+    has_stopped: bool,
+    /// How far the server's clock is ahead of ours.
+    ahead_ms: i64,
     _tasks: [OwnedTask<()>; 2],
 }
 
@@ -65,7 +69,7 @@ pub(super) async fn open(
     let (measured, oplog) = watch::channel(oplog);
     let measuring = OwnedTask::spawn(oplog::measure(client.clone(), measured));
     let ((sender, portions), selection) = (mpsc::channel(1), Arc::clone(&source.selection));
-    let is_sharded = client.hello().await?.is_sharded;
+    let Hello { is_sharded, ahead_ms, .. } = client.hello().await?;
     let watcher = Watcher {
         client,
         selection,
@@ -85,6 +89,9 @@ pub(super) async fn open(
         oplog,
         collection: (Vec::new(), None),
         output: Output::default(),
+        stop: None,
+        has_stopped: false,
+        ahead_ms,
         _tasks: [measuring, OwnedTask::spawn(watcher.run())],
     })
 }
@@ -114,10 +121,11 @@ impl Stream {
             let what = format!("`collections` or `exclude` have changed, to {selection:08x}");
             self.losses.push((loss(GapKind::Reread, &what, time), String::new()));
         }
-        let mut last = None;
+        let (mut last, mut previous) = (None, self.position.reached);
         while let Some(pending) = portion.events.as_slice().first()
             && self.losses.is_empty()
             && !Output::is_full(out, bytes_max)
+            && !self.stops_before(pending, &mut previous)?
             && self.push(pending, out)?
         {
             last = portion.events.next();
@@ -126,6 +134,8 @@ impl Stream {
             self.position.advance(Event::parse(&last.event)?.token)?;
         }
         let is_idle = portion.is_idle;
+        let is_over = |stop: Stop| portion.at_ms + self.ahead_ms >= stop.at_ms;
+        self.has_stopped |= is_idle && self.stop.is_some_and(is_over);
         if portion.events.len() > 0 {
             self.current = Some(portion);
         } else if let Some(token) = &portion.token {
@@ -135,6 +145,17 @@ impl Stream {
         self.passed = self.passed.max(self.position.reached.saturating_sub(u64::from(!is_idle)));
         self.read_time.raise(self.passed);
         Ok(())
+    }
+
+    /// `previous` is the cluster time of the event before: the events of a transaction share theirs.
+    fn stops_before(&mut self, pending: &Pending, previous: &mut u64) -> Result<bool> {
+        if let Some(stop) = self.stop {
+            let Event { cluster_time, wall_ms, .. } = Event::parse(&pending.event)?;
+            let is_later = wall_ms.unwrap_or_else(|| milliseconds(cluster_time)) >= stop.at_ms;
+            self.has_stopped |= is_later && cluster_time != *previous;
+            *previous = cluster_time;
+        }
+        Ok(self.has_stopped)
     }
 
     /// Returns `false` if the event needs a read of its own.
@@ -209,6 +230,18 @@ impl ChangeStream for Stream {
 
     fn passed(&self, seen: &[u8]) -> bool {
         seen <= &self.passed.to_be_bytes()[..]
+    }
+
+    fn stop_at(&mut self, stop: Option<Stop>) {
+        (self.stop, self.has_stopped) = (stop, false);
+    }
+
+    fn stopping(&self) -> Stopping {
+        let time = self.position.reached;
+        match self.has_stopped {
+            true => Stopping::Stopped(Interval { after: time, upto: time }),
+            false => Stopping::Pending,
+        }
     }
 
     fn collection_of(&self, loss: &Loss) -> String {

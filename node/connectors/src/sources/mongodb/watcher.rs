@@ -16,6 +16,7 @@ use super::reply::{Reply, raw, timestamp};
 use super::selection::Selection;
 use crate::bson::{Bson, Document, Malformed, document_of};
 use crate::error::{Error, ErrorKind, Result};
+use crate::kit::clock;
 
 /// What happened next in the stream.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub(super) struct Portion {
     pub(super) token: Option<Vec<u8>>,
     /// The server has waited in vain, so no further event has the time of the position.
     pub(super) is_idle: bool,
+    /// When it arrived, by our clock.
+    pub(super) at_ms: i64,
 }
 
 pub(super) struct Watcher {
@@ -138,7 +141,8 @@ impl Watcher {
             }
             let (refused, token) = (attempt.refused.take(), token.take_if(|_| rest.is_empty()));
             token.iter().try_for_each(|token| self.position.advance(token))?;
-            let portion = Portion { refused, events: events.into_iter(), token, is_idle };
+            let at_ms = clock::now_ms();
+            let portion = Portion { refused, events: events.into_iter(), token, is_idle, at_ms };
             self.portions.send(Ok(portion)).await.map_err(|_| ended())?;
             if rest.is_empty() {
                 return Ok(());

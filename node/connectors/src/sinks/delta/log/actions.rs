@@ -105,6 +105,8 @@ pub(in crate::sinks::delta) struct Vector {
     pub(in crate::sinks::delta) cardinality: u64,
 }
 
+/// The tag of a data file with its hash.
+const HASH: &str = "tidegate.blake3";
 const VECTORS: &str = "deletionVectors";
 /// Those that ask nothing of us that we do not do.
 const FEATURES: [&str; 5] =
@@ -192,7 +194,7 @@ impl Add {
             modification_time: clock::now_ms(),
             data_change,
             stats: Some(json!({ "numRecords": file.rows }).to_string()),
-            tags: None,
+            tags: file.blake3.clone().map(|hash| [(HASH.to_owned(), Some(hash))].into()),
             deletion_vector: None,
         }
     }
@@ -213,6 +215,11 @@ impl Add {
             size: Some(self.size),
             deletion_vector: self.deletion_vector.clone(),
         }
+    }
+
+    /// blake3 of the file, if its writer has said.
+    pub(in crate::sinks::delta) fn hash(&self) -> Option<&str> {
+        self.tags.as_ref()?.get(HASH)?.as_deref()
     }
 
     /// Deleted ones included; `None` if its writer has not said.

@@ -151,7 +151,7 @@ impl Folder<'_> {
         deletes.buffer_unordered(REQUESTS_MAX).try_collect().await
     }
 
-    async fn read(self, version: u64) -> Result<Option<Vec<Action>>> {
+    pub(super) async fn read(self, version: u64) -> Result<Option<Vec<Action>>> {
         let path = names::entry(self.path, version);
         let Some(text) = self.store.get(&path).await? else { return Ok(None) };
         let actions = serde_json::Deserializer::from_slice(&text).into_iter().collect();

@@ -11,6 +11,7 @@
 mod actions;
 mod checkpoint;
 mod folder;
+mod pending;
 mod state;
 
 use serde::Serialize;
@@ -45,6 +46,12 @@ pub(super) struct Log {
 
 pub(super) async fn is_published(store: &Store, paths: &Paths) -> Result<bool> {
     Ok(!Folder { store, path: &paths.log }.is_empty().await?)
+}
+
+/// The files that one entry adds.
+pub(super) async fn added_by(store: &Store, paths: &Paths, version: u64) -> Result<Vec<Add>> {
+    let actions = Folder { store, path: &paths.log }.read(version).await?;
+    Ok(actions.into_iter().flatten().filter_map(|action| action.add).collect())
 }
 
 pub(super) fn json(value: &impl Serialize) -> Vec<u8> {

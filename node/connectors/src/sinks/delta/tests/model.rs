@@ -80,7 +80,7 @@ async fn run(settings: &str) -> (Place, Model) {
     let children = [(0, "a0"), (1, "a1")].map(|(half, name)| {
         (name, history(4 + u64::from(half), "a", |key| key % 2 == half, &mut model))
     });
-    let around = Surroundings { ancestors: vec!["a".to_owned()], snapshot: None };
+    let around = Surroundings { ancestors: vec!["a".to_owned()], ..Surroundings::default() };
     join_all(children.iter().map(|(name, frames)| deliver(&nodes, name, around.clone(), frames)))
         .await;
     (place, model)

@@ -1,0 +1,89 @@
+//! Windows: what sinks and feeds show is the source as of a cut.
+
+mod bank;
+mod ledger;
+mod operate;
+mod targets;
+mod unordered;
+mod verify;
+
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use serde_json::Value;
+use tidegate_tests::cluster::Cluster;
+use tidegate_tests::documents::Documents;
+
+const EXPORT: &str = "bank";
+const COLLECTION: &str = "accounts";
+
+fn embedded(store: &Documents, shards: u32) -> String {
+    format!("kind = 'embedded'\nendpoint = '{}'\nshards = {shards}", store.endpoint())
+}
+
+/// Without `window`, the export has none.
+fn spec(source: &str, window: Option<&str>, sinks: &str) -> String {
+    let window = window.map(|it| format!("[window]\n{it}\n")).unwrap_or_default();
+    format!("name = '{EXPORT}'\n[source]\n{source}\n{window}{sinks}")
+}
+
+/// A sink in the folder of its name, below the cluster's.
+fn folder_sink(cluster: &Cluster, name: &str, kind: &str) -> String {
+    format!(
+        "[[sink]]\nname = '{name}'\nkind = '{kind}'\npath = {:?}\n",
+        cluster.folder().join(name)
+    )
+}
+
+/// All that the cluster keeps, each with its `window` and its `sinks`.
+fn list(cluster: &Cluster) -> Vec<Value> {
+    let listed = cluster.json(&["window", "list", EXPORT, "--last", "2000"]);
+    listed["windows"].as_array().cloned().unwrap_or_default()
+}
+
+fn number(entry: &Value) -> u64 {
+    entry["window"]["number"].as_u64().unwrap()
+}
+
+/// The last window that so many sinks have dealt with; 0 for none.
+fn published(cluster: &Cluster, sinks: usize) -> u64 {
+    let is_done = |it: &&Value| it["sinks"].as_object().is_some_and(|it| it.len() == sinks);
+    list(cluster).iter().rfind(is_done).map_or(0, number)
+}
+
+/// Cuts a window, and returns its entry when it is published.
+fn cut(cluster: &Cluster) -> Value {
+    let output = cluster.cli(&["window", "cut", EXPORT]);
+    assert!(output.status.success(), "{}\n{}", text(&output), cluster.logs());
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// The sum of one of the counts over all shards.
+fn count(entry: &Value, name: &str) -> u64 {
+    let shards = entry["window"]["shards"].as_array().unwrap().iter();
+    shards.map(|shard| shard["counts"][name].as_u64().unwrap()).sum()
+}
+
+fn verify(cluster: &Cluster, number: u64) -> Output {
+    cluster.cli(&["window", "verify", EXPORT, &number.to_string()])
+}
+
+fn assert_verifies(cluster: &Cluster, number: u64) {
+    let output = verify(cluster, number);
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Those with this extension below `folder`, in order.
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in std::fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path()) {
+        found.extend(files(&path, extension));
+        found.extend(path.extension().is_some_and(|it| it == extension).then_some(path));
+    }
+    found.sort();
+    found
+}
