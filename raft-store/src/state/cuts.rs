@@ -17,6 +17,8 @@ use crate::keys::Row;
 pub(super) const READER: &str = "";
 /// A record lists this many caveats, and counts the others.
 const CAVEATS_MAX: usize = 16;
+/// A cut is decided ahead of its time, so no shard holds it back before this long after that.
+const OVERDUE_MS: i64 = 5000;
 
 impl State {
     /// `None` unless the export's file asks for windows.
@@ -71,9 +73,11 @@ impl State {
         if command.reason.trim().is_empty() {
             return Err(invalid("give a reason: it goes into the record of each window"));
         }
+        let open = self.windowing(export.id).and_then(|it| it.open);
+        let is_overdue = open.is_some_and(|it| at.ms >= it.due_ms.saturating_add(OVERDUE_MS));
         let is_read_late = self.windowing(export.id).is_some()
             && (delays_cuts(shard).is_some()
-                || self.unmarked(export.id).any(|it| it.id == shard.id));
+                || (is_overdue && self.unmarked(export.id).any(|it| it.id == shard.id)));
         let sinks = export.sinks.iter().map(|sink| sink.name.as_str());
         let waiting = sinks.filter(|sink| self.holds_back(shard, sink));
         let waiting: Vec<_> =

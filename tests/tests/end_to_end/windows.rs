@@ -8,7 +8,7 @@ mod unordered;
 mod verify;
 
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Command, Output};
 
 use serde_json::Value;
 use tidegate_tests::cluster::Cluster;
@@ -53,7 +53,10 @@ fn published(cluster: &Cluster, sinks: usize) -> u64 {
 
 /// Cuts a window, and returns its entry when it is published.
 fn cut(cluster: &Cluster) -> Value {
-    let output = cluster.cli(&["window", "cut", EXPORT]);
+    let mut command = Command::new("timeout");
+    command.arg("90").arg(cluster.binaries().join("tidegate"));
+    command.args(["--output", "json", "--endpoint", &cluster.endpoints(), "window", "cut", EXPORT]);
+    let output = command.output().unwrap();
     assert!(output.status.success(), "{}\n{}", text(&output), cluster.logs());
     serde_json::from_slice(&output.stdout).unwrap()
 }

@@ -60,8 +60,8 @@ pub trait SinkSettings: Debug + Send + Sync {
         false
     }
 
-    /// A check that passes, with a warning for an export with this many shards.
-    fn advice(&self, _shards: usize) -> Option<Check> {
+    /// A check that passes, with a warning for an export with this many shards, and a window this often.
+    fn advice(&self, _shards: usize, _window_ms: Option<u64>) -> Option<Check> {
         None
     }
 

@@ -68,3 +68,9 @@ pub(super) fn expect(shard: &str, expected: &RangeInclusive<u64>, has: u64) -> R
         format!("the sink has shard {shard} up to sequence {has}, and the window ends at {end}");
     Err(Error::new(ErrorKind::Unavailable, why))
 }
+
+/// Such as `1 file` or `2 files`, for summaries.
+pub(super) fn counted(count: impl TryInto<u64>, noun: &str) -> String {
+    let count = count.try_into().unwrap_or(u64::MAX);
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

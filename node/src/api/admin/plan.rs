@@ -52,8 +52,14 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
     })
 }
 
+/// As [`command`], unless the export as it is cannot be changed into that.
+pub(super) fn admitted(control: &Control, text: &str, replaces: u64) -> Result<ExportPut> {
+    let put = command(text, replaces)?;
+    check_windows(control, &put).map(|()| put)
+}
+
 /// Fails if `wanted` ends the windows of an export while a sink stays that needs them.
-pub(super) fn check_windows(control: &Control, wanted: &ExportPut) -> Result<()> {
+fn check_windows(control: &Control, wanted: &ExportPut) -> Result<()> {
     let present = control.read(|state| {
         state.export_named(&wanted.name).filter(|it| state.windowing(it.id).is_some()).cloned()
     });
@@ -154,7 +160,8 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
         let shards: Vec<_> = shards.collect();
         let config = sinks::parse(&sink)?;
         let folder = shared_folder(control, &config, spec.window().is_some()).await;
-        let found = folder.into_iter().chain(config.settings().advice(shards.len()));
+        let window_ms = spec.window().and_then(|it| it.every).map(|it| it.ms.cast_unsigned());
+        let found = folder.into_iter().chain(config.settings().advice(shards.len(), window_ms));
         checks.extend(found.map(|check| of_sink(&sink.name, check)));
         let admitted = sinks::admits(&config, &shards).await;
         // Other problems show in the sink's own checks.

@@ -19,8 +19,12 @@ fn world() -> World {
 }
 
 fn cut(cut: u64) -> Kind {
-    let at_ms = 1000 * cut.cast_signed();
-    Kind::WindowCut(WindowCut { export_id: 5, cut, at_ms, due_ms: at_ms })
+    Kind::WindowCut(WindowCut {
+        export_id: 5,
+        cut,
+        at_ms: 1000 * cut.cast_signed(),
+        due_ms: -10_000,
+    })
 }
 
 /// The shard marks a cut after so many updates, and stands between these two revisions.
@@ -83,6 +87,9 @@ fn a_shard_is_left_out_on_record_until_it_has_caught_up() {
     let leave_out =
         |reason: &str| Kind::LeaveOut(LeaveOut { shard: Some(id(1)), reason: reason.to_owned() });
     assert_eq!(world.refused(leave_out("down")).0, RefusedKind::Conflict, "it holds nothing back");
+    let mut early = World { state: world.state.clone(), ..world };
+    early.done(Kind::WindowCut(WindowCut { export_id: 5, cut: 1, at_ms: 0, due_ms: 0 }));
+    assert_eq!(early.refused(leave_out("down")).0, RefusedKind::Conflict, "it is not late yet");
     world.done(cut(1));
     mark(&mut world, 0, 1, 4, (0, 0));
     assert_eq!(world.refused(leave_out(" ")).0, RefusedKind::Invalid);

@@ -14,7 +14,11 @@ use crate::bench::{Bench, Better, Goal, Outcome, float, median, require};
 use crate::node::{Node, Start, captured, channel, delivered, generated};
 
 const SINKS: [(&str, Goal, Goal); 4] = [
-    ("lake", rate("WINDOW.lake", "windows of 1 s to none, 1 KB changes to a lake"), lag("WINDOW.lake-lag")),
+    (
+        "lake",
+        rate("WINDOW.lake", "windows of 1 s to none, 1 KB changes to a lake"),
+        lag("WINDOW.lake-lag"),
+    ),
     ("delta", rate("WINDOW.delta", "the same to a Delta table"), lag("WINDOW.delta-lag")),
     ("kafka", rate("WINDOW.kafka", "the same to Kafka"), lag("WINDOW.kafka-lag")),
     ("postgres", rate("WINDOW.postgres", "the same to PostgreSQL"), lag("WINDOW.postgres-lag")),
@@ -55,7 +59,8 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
         let broker = if *kind == "kafka" { Some(Kafka::start(options).await) } else { None };
         for round in 0..bench.rounds {
             for side in [round % 2, 1 - round % 2] {
-                let mut measure = async |steady| sample(bench, kind, broker.as_ref(), side == 0, steady).await;
+                let mut measure =
+                    async |steady| sample(bench, kind, broker.as_ref(), side == 0, steady).await;
                 rates[side].push(rate_of(&measure(0).await?)?);
                 lags[side].push(lag_of(&measure(STEADY).await?)?);
             }
@@ -102,7 +107,8 @@ impl Run {
     /// From one increase of the visible changes to another, at least `time` later.
     async fn watch(&mut self, time: Duration) -> Outcome<Vec<Sample>> {
         sleep(WARM_UP).await;
-        let (start, mut samples, mut before) = (Instant::now(), Vec::<Sample>::new(), self.look().await?.1);
+        let (start, mut samples, mut before) =
+            (Instant::now(), Vec::<Sample>::new(), self.look().await?.1);
         loop {
             require(start.elapsed() < 20 * time, "the sink makes progress")?;
             sleep(POLL_INTERVAL).await;
@@ -122,12 +128,14 @@ impl Run {
         let Some(client) = &mut self.windows else {
             return Ok((captured(&shards), delivered(&shards, self.kind)));
         };
-        let listed = client.list_windows(ListWindowsRequest { export: export.clone(), limit: 1 }).await?;
+        let listed =
+            client.list_windows(ListWindowsRequest { export: export.clone(), limit: 1 }).await?;
         let sinks = listed.into_inner().windowing.unwrap_or_default().sinks;
         let Some(number) = sinks.get(self.kind).map(|it| it.published).filter(|it| *it > 0) else {
             return Ok((captured(&shards), 0));
         };
-        let window = client.get_window(GetWindowRequest { export, number }).await?.into_inner().window;
+        let window =
+            client.get_window(GetWindowRequest { export, number }).await?.into_inner().window;
         Ok((captured(&shards), window.unwrap_or_default().shards.iter().map(|it| it.upto).sum()))
     }
 }

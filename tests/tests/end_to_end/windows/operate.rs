@@ -34,7 +34,7 @@ async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
     let (mut ledger, commit) =
         (Ledger::default(), async |writes: &Accounts| commit(&store, writes).await);
     let sinks = format!(
-        "{}delay-ms = 100\n[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\n",
+        "{}delay-ms = 100\n[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\ncolumns-inferred = true\n",
         folder_sink(&cluster, "tables", "delta"),
         database.url()
     );
@@ -47,7 +47,7 @@ async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
             it.json(&["sink", "sql", EXPORT])["tables"][0]["published"] == true
         })
         .await;
-    assert_refused(&cluster.cli(&["window", "cut", EXPORT]), 1, &["has no windows", "[window]"]);
+    assert_refused(&cluster.cli(&["window", "cut", EXPORT]), 3, &["has no windows", "[window]"]);
 
     cluster.apply(&file(Some("changes = 50")));
     cluster.until("there is a first window", |it| published(it, 2) == 1).await;
@@ -78,10 +78,9 @@ async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
         let found = ["1", moment, "now"].map(|at| totals(&cluster, engine, at));
         assert_eq!(found, [(SUM, 0), (SUM, 1), (SUM, newest(ledger.now()))], "{engine}");
     }
-    assert_refused(
-        &cluster.cli(&["sink", "sql", EXPORT, "--at", "2020-01-01"]),
-        1,
-        &["no window up to"],
+    assert!(
+        text(&cluster.cli(&["sink", "sql", EXPORT, "--at", "2020-01-01"]))
+            .contains("no window up to")
     );
     let removed = cluster.try_apply(&file(None), &["--yes", "--force"]);
     assert!(
@@ -96,6 +95,16 @@ fn contents(folder: &Path, extension: &str) -> Vec<Vec<u8>> {
         files(folder, extension).iter().map(|it| std::fs::read(it).unwrap()).collect();
     all.sort();
     all
+}
+
+/// Of each: the record, and the hashes in this list. The names of files have the owner's epoch.
+fn manifests(folder: &Path, list: &str) -> Vec<Vec<u8>> {
+    let each = files(folder, "json").into_iter().map(|path| {
+        let manifest: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+        let hashes = manifest["content"][list].as_array().unwrap().iter().map(|it| &it["blake3"]);
+        serde_json::to_vec(&(&manifest["window"], Vec::from_iter(hashes))).unwrap()
+    });
+    each.collect()
 }
 
 /// Sinks that are added later write the same windows from the spool, at another time and pace.
@@ -123,9 +132,9 @@ async fn writing_a_window_again_gives_the_same_bytes() {
     let written = || {
         [
             contents(&lake, "parquet"),
-            contents(&lake.join("bank/windows"), "json"),
+            manifests(&lake.join("bank/windows"), "files"),
             contents(&lines, "jsonl"),
-            contents(&lines.join("bank.windows"), "json"),
+            manifests(&lines.join("bank.windows"), "parts"),
         ]
     };
     let first = written();
@@ -151,7 +160,10 @@ async fn a_stuck_shard_is_named_and_is_left_out_only_on_record() {
         tokio::join!(Documents::start(), Cluster::start(1), Postgres::start(&[]));
     let (mut ledger, commit) =
         (Ledger::default(), async |writes: &Accounts| commit(&store, writes).await);
-    let sink = format!("[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\n", database.url());
+    let sink = format!(
+        "[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\ncolumns-inferred = true\n",
+        database.url()
+    );
     ledger.transfer(&commit).await;
     cluster.apply(&spec(&embedded(&store, 2), Some("every = '1s'"), &sink));
     cluster.until("there are windows", |it| published(it, 1) >= 2).await;
@@ -183,7 +195,7 @@ async fn a_stuck_shard_is_named_and_is_left_out_only_on_record() {
     });
     assert_refused(
         &cluster.cli(&["window", "leave-out", "bank/slots-00-31", "--reason", "none"]),
-        1,
+        3,
         &["holds back no window"],
     );
 

@@ -42,17 +42,8 @@ impl Targets {
     }
 
     pub(super) fn settings(&self, cluster: &Cluster) -> String {
-        let sink = |name, kind| folder_sink(cluster, name, kind);
-        format!(
-            "{}{}{}{}shape = 'changes'\n[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\n\
-             [[sink]]\nkind = 'kafka'\nbrokers = '{}'\npartitions = 3\n",
-            sink("lake", "lake"),
-            sink("files", "jsonl"),
-            sink("tables", "delta"),
-            sink("history", "delta"),
-            self.database.url(),
-            self.broker.address()
-        )
+        let (others, brokers) = (settings(cluster, &self.database), self.broker.address());
+        format!("{others}[[sink]]\nkind = 'kafka'\nbrokers = '{brokers}'\npartitions = 3\n")
     }
 
     /// By sink.
@@ -100,6 +91,17 @@ impl Targets {
         }
         seen
     }
+}
+
+/// Of all sinks but Kafka.
+pub(super) fn settings(cluster: &Cluster, database: &Postgres) -> String {
+    let folders = [("lake", "lake"), ("files", "jsonl"), ("tables", "delta"), ("history", "delta")];
+    let folders = folders.map(|(name, kind)| folder_sink(cluster, name, kind)).concat();
+    format!(
+        "{folders}shape = 'changes'\n\
+         [[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\ncolumns-inferred = true\n",
+        database.url()
+    )
 }
 
 /// A history has each change once, and the others have one row for each key.

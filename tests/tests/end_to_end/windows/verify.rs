@@ -5,10 +5,11 @@ use std::path::Path;
 use tidegate_tests::cluster::{Cluster, cluster_lock};
 use tidegate_tests::documents::Documents;
 use tidegate_tests::faketime;
+use tidegate_tests::postgres::Postgres;
 
 use super::bank::commit;
 use super::ledger::{Accounts, Ledger};
-use super::targets::{SINKS, Targets};
+use super::targets::{SINKS, Targets, settings};
 use super::{
     EXPORT, assert_verifies, cut, embedded, files, list, number, published, spec, text, verify,
 };
@@ -91,16 +92,17 @@ async fn one_damaged_byte_or_row_is_named() {
     assert_named(&cluster, 1, "kafka", "partition 0 of bank.accounts has a damaged record");
 }
 
+/// Without Kafka, whose client does not work under a wrong clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_window_still_verifies_a_day_later() {
     let _lock = cluster_lock().await;
-    let (store, mut cluster, targets) =
-        tokio::join!(Documents::start(), Cluster::start(1), Targets::start());
+    let (store, mut cluster, database) =
+        tokio::join!(Documents::start(), Cluster::start(1), Postgres::start(&[]));
     let (mut ledger, commit) =
         (Ledger::default(), async |writes: &Accounts| commit(&store, writes).await);
     ledger.transfer(&commit).await;
-    cluster.apply(&spec(&embedded(&store, 2), Some(""), &targets.settings(&cluster)));
-    cluster.until("the snapshot is published", |it| published(it, SINKS) == 1).await;
+    cluster.apply(&spec(&embedded(&store, 2), Some(""), &settings(&cluster, &database)));
+    cluster.until("the snapshot is published", |it| published(it, SINKS - 1) == 1).await;
     ledger.transfer(&commit).await;
     let yesterday = cut(&cluster);
 

@@ -13,7 +13,7 @@ use super::names::{self, Paths};
 use super::{Delta, REQUESTS_MAX, keeper, vectors};
 use crate::error::{ErrorKind, Result};
 use crate::kit::{OwnedTask, clock};
-use crate::sinks::publisher::expect;
+use crate::sinks::publisher::{counted, expect};
 use crate::sinks::store::{Manifests, Store};
 use crate::sinks::{Due, Findings, Manifest, Publisher, SinkShard, Wanted};
 
@@ -198,7 +198,9 @@ impl Publisher for DeltaPublisher {
         {
             damage.insert(0, "the window is older than the sink's `retention-hours`".to_owned());
         }
-        Ok(Findings { checked: format!("{} commits with {files} files", tables.len()), damage })
+        let checked =
+            format!("{} with {}", counted(tables.len(), "commit"), counted(files, "file"));
+        Ok(Findings { checked, damage })
     }
 
     fn place(&self, number: u64) -> String {

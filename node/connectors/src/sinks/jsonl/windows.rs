@@ -13,7 +13,7 @@ use super::files::explain;
 use super::position::{self, Position};
 use crate::error::Result;
 use crate::kit::{blocking, path_part};
-use crate::sinks::publisher::expect;
+use crate::sinks::publisher::{counted, expect};
 use crate::sinks::store::{Manifests, Store};
 use crate::sinks::{Due, Findings, Manifest, Publisher, SinkShard};
 
@@ -177,5 +177,6 @@ fn read(
 }
 
 fn summary(parts: &[Part]) -> String {
-    format!("{} lines in {} files", parts.iter().map(|it| it.lines).sum::<u64>(), parts.len())
+    let lines: u64 = parts.iter().map(|it| it.lines).sum();
+    format!("{} in {}", counted(lines, "line"), counted(parts.len(), "file"))
 }

@@ -111,8 +111,9 @@ impl SinkSettings for LakeConfig {
         Some(folder)
     }
 
-    fn advice(&self, shards: usize) -> Option<Check> {
-        let files = shards as u64 * DAY_MS / self.delay_ms.max(1);
+    fn advice(&self, shards: usize, window_ms: Option<u64>) -> Option<Check> {
+        let files =
+            shards as u64 * DAY_MS / self.delay_ms.min(window_ms.unwrap_or(u64::MAX)).max(1);
         let detail = format!(
             "warning: up to {files} files a day for each collection that keeps changing, and a lake \
              never merges them; for tables to query, use kind = \"delta\", or raise delay-ms"

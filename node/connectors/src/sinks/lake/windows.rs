@@ -11,7 +11,7 @@ use super::config::LakeConfig;
 use super::manifest::{DataFile, Manifest as Link};
 use super::{UPLOADS_MAX, names};
 use crate::error::Result;
-use crate::sinks::publisher::expect;
+use crate::sinks::publisher::{counted, expect};
 use crate::sinks::store::{Manifests, Store};
 use crate::sinks::{Due, Findings, Manifest, Publisher, SinkShard};
 
@@ -111,5 +111,6 @@ impl Publisher for LakePublisher {
 }
 
 fn summary(files: &[DataFile]) -> String {
-    format!("{} rows in {} files", files.iter().map(|it| it.rows).sum::<u64>(), files.len())
+    let rows: u64 = files.iter().map(|it| it.rows).sum();
+    format!("{} in {}", counted(rows, "row"), counted(files.len(), "file"))
 }

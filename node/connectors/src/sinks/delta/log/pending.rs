@@ -60,6 +60,7 @@ impl Log {
             let real = Folder { store: &self.store, path: &self.paths.log };
             real.create(0, &format!("WINDOW {window}"), &first).await?;
             self.reload().await?;
+            Self::clean(&self.store, &self.paths, i64::MIN).await?;
         }
         for _ in 0..TRIES_MAX {
             let state = self.state()?;

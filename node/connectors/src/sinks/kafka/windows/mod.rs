@@ -24,7 +24,7 @@ use super::topics::Topics;
 use super::{SYSTEM, names};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::blocking;
-use crate::sinks::publisher::expect;
+use crate::sinks::publisher::{counted, expect};
 use crate::sinks::{Due, Findings, Manifest, Publisher, SinkShard};
 
 /// Committed records are below the end of the log at once, but below the last stable offset only when
@@ -208,9 +208,10 @@ impl Publisher for KafkaPublisher {
 }
 
 fn summary(Content { offsets }: &Content) -> String {
+    let partitions: usize = offsets.values().map(Vec::len).sum();
     format!(
-        "offsets of {} partitions in {} topics",
-        offsets.values().map(Vec::len).sum::<usize>(),
-        offsets.len()
+        "offsets of {} in {}",
+        counted(partitions, "partition"),
+        counted(offsets.len(), "topic")
     )
 }

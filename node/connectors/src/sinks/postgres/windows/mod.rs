@@ -19,7 +19,7 @@ use super::gather::TableRows;
 use super::pending::{Pending, Waiting};
 use super::{fence, tables};
 use crate::error::{Error, ErrorKind, Result};
-use crate::sinks::publisher::expect;
+use crate::sinks::publisher::{counted, expect};
 use crate::sinks::{Due, Findings, Manifest, Publisher, SinkShard};
 
 pub(super) struct PostgresPublisher {
@@ -141,7 +141,8 @@ impl PostgresPublisher {
         }
         self.count(due, waiting, &mut content, before.as_ref()).await?;
         let rows: u64 = waiting.iter().map(|it| it.rows.puts + it.rows.deletes).sum();
-        let summary = format!("{rows} rows written or deleted in {} tables", content.written.len());
+        let tables = counted(content.written.len(), "table");
+        let summary = format!("{} written or deleted in {tables}", counted(rows, "row"));
         let manifest = Manifest::new(&self.of, due, summary, &content);
         let insert = format!(
             "INSERT INTO {} (export, sink, number, cut_at, changes, manifest) VALUES ($1, $2, $3, \

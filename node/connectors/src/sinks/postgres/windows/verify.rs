@@ -7,6 +7,7 @@ use crate::error::Result;
 use crate::sinks::Findings;
 use crate::sinks::postgres::client::{Session, get};
 use crate::sinks::postgres::tables;
+use crate::sinks::publisher::counted;
 
 /// The most rows of one table that are named.
 const NAMED_MAX: usize = 10;
@@ -41,10 +42,8 @@ pub(super) async fn tables(
             damage.push(format!("table {table} has {found} rows in place of {expected}"));
         }
     }
-    let checked = format!(
-        "{rows} rows that no later window has replaced, in {} tables",
-        content.written.len()
-    );
+    let (rows, tables) = (counted(rows, "row"), counted(content.written.len(), "table"));
+    let checked = format!("{rows} that no later window has replaced, in {tables}");
     Ok(Findings { checked, damage })
 }
 
