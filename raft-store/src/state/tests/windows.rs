@@ -7,7 +7,7 @@ use super::*;
 /// As [`World::running`], with windows, and both shards past their snapshots.
 fn world() -> World {
     let mut world = World::running();
-    let Kind::ExportPut(file) = put("orders", &["lake", "pg"], 1) else { unreachable!() };
+    let Kind::ExportPut(file) = put("orders", &["lake", "pg"], 5) else { unreachable!() };
     world.apply(Kind::ExportPut(ExportPut { windows: true, ..file }));
     world.apply(assign(1, 0, 1, &[("lake", 1), ("pg", 1)]));
     assert!(world.refused(cut(1)).1.contains("has not begun"));

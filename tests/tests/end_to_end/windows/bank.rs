@@ -207,6 +207,43 @@ async fn every_window_in_every_sink_is_the_source_at_its_cut() {
     );
 }
 
+/// One sink is behind when the only copy of a spool is lost, so it cannot have some windows whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_lost_spool_a_sink_skips_windows_and_publishes_no_wrong_one() {
+    let _lock = machine_lock().await;
+    let (store, mut cluster, targets) =
+        tokio::join!(Documents::start(), Cluster::start(3), Targets::start());
+    let (mut ledger, stop) = (Ledger::default(), AtomicBool::new(false));
+    let commit = async |writes: &Accounts| commit(&store, writes).await;
+    ledger.transfer(&commit).await;
+    let sinks = format!("[spool]\ncopies = 1\n{}", targets.settings(&cluster));
+    cluster.apply(&spec(&embedded(&store, 3), Some("every = '1s'"), &sinks));
+    let disturb = async {
+        cluster.until("there are windows", |it| published(it, SINKS) >= 3).await;
+        targets.broker.signal("STOP");
+        let before = published(&cluster, SINKS);
+        cluster.until("the others go on", |it| published(it, SINKS - 1) >= before + 4).await;
+        let reader = cluster.busiest(EXPORT);
+        cluster.kill(reader).await;
+        targets.broker.signal("CONT");
+        cluster.until("the loss is on record", |it| !it.gaps(EXPORT).is_empty()).await;
+        let before = list(&cluster).last().map_or(0, number);
+        cluster.until("windows go on", |it| published(it, SINKS) >= before + 3).await;
+    };
+    beside(async || ledger.run(&commit, &stop).await, disturb, &stop);
+    let (last, all) = (number(&cut(&cluster)), list(&cluster));
+    for (sink, seen) in targets.read(&cluster) {
+        let (whole, skipped): (Vec<_>, Vec<_>) = all
+            .iter()
+            .filter(|it| number(it) <= last)
+            .cloned()
+            .partition(|it| it["sinks"][sink]["skipped"] == "");
+        assert_exact(&ledger, &whole, (sink, &seen));
+        assert!(skipped.iter().all(|it| !seen.contains_key(&number(it))), "{sink}");
+        assert!(sink != "kafka" || !skipped.is_empty());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_window_parts_a_transaction_of_mongodb() {
     let _lock = cluster_lock().await;

@@ -26,6 +26,13 @@ fn totals(cluster: &Cluster, engine: &str, at: &str) -> (i64, usize) {
     )
 }
 
+/// As `window show` prints it.
+fn time_of_cut(cluster: &Cluster, number: &str) -> String {
+    let shown = text(&cluster.cli(&["window", "show", EXPORT, number, "--output", "table"]));
+    let time = shown.lines().find_map(|it| it.strip_prefix("cut at")?.trim().strip_suffix(" UTC"));
+    time.unwrap().to_owned()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
     let _lock = cluster_lock().await;
@@ -33,10 +40,12 @@ async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
         tokio::join!(Documents::start(), Cluster::start(1), Postgres::start(&[]));
     let (mut ledger, commit) =
         (Ledger::default(), async |writes: &Accounts| commit(&store, writes).await);
+    let postgres =
+        format!("[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\n", database.url());
     let sinks = format!(
-        "{}delay-ms = 100\n[[sink]]\nkind = 'postgres'\nurl = '{}'\ntls = false\ncolumns-inferred = true\n",
+        "{}delay-ms = 100\n{postgres}columns-inferred = true\n\
+         {postgres}name = 'log'\nmode = 'append'\ntable = 'log'\n",
         folder_sink(&cluster, "tables", "delta"),
-        database.url()
     );
     let (file, rows) =
         (|window| spec(&embedded(&store, 4), window, &sinks), "SELECT max(transfer) FROM accounts");
@@ -50,7 +59,7 @@ async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
     assert_refused(&cluster.cli(&["window", "cut", EXPORT]), 3, &["has no windows", "[window]"]);
 
     cluster.apply(&file(Some("changes = 50")));
-    cluster.until("there is a first window", |it| published(it, 2) == 1).await;
+    cluster.until("there is a first window", |it| published(it, 3) == 1).await;
     ledger.transfer(&commit).await;
     let delivered = |it: &Cluster| ["tables", "postgres"].map(|sink| it.delivered(EXPORT, sink));
     let written: u64 = ledger.transfers.iter().map(|it| it.writes.len() as u64).sum();
@@ -62,18 +71,14 @@ async fn an_export_gets_windows_and_its_delta_tables_open_at_each() {
     );
     let second = cut(&cluster);
     assert_eq!((count(&second, "updates"), database.query(rows).trim()), (written - 160, "1"));
+    assert_eq!(database.query("SELECT count(*) FROM log").trim(), written.to_string());
     for _ in 0..25 {
         ledger.transfer(&commit).await;
     }
-    cluster.until("so many changes make a window", |it| published(it, 2) >= 3).await;
+    cluster.until("so many changes make a window", |it| published(it, 3) >= 3).await;
     assert_verifies(&cluster, number(&cut(&cluster)));
 
-    let shown = cluster.cli(&["window", "show", EXPORT, "2", "--output", "table"]);
-    let shown = text(&shown);
-    let moment = shown
-        .lines()
-        .find_map(|it| it.strip_prefix("cut at")?.trim().strip_suffix(" UTC"))
-        .unwrap();
+    let moment = &time_of_cut(&cluster, "2");
     for engine in engines().iter().filter(|it| *it != "clickhouse") {
         let found = ["1", moment, "now"].map(|at| totals(&cluster, engine, at));
         assert_eq!(found, [(SUM, 0), (SUM, 1), (SUM, newest(ledger.now()))], "{engine}");
@@ -204,7 +209,7 @@ async fn a_stuck_shard_is_named_and_is_left_out_only_on_record() {
     assert!(number(&without) > held && newest_row() != "0");
     assert_eq!(without["sinks"]["postgres"]["without"]["slots-32-63"], reason);
     assert!(text(&cluster.cli(&["status", "--check"])).contains("published without it"));
-    assert!(text(&cluster.cli(&["audit"])).contains(reason));
+    assert!(text(&cluster.cli(&["audit", "list"])).contains(reason));
 
     database.query("DROP TRIGGER refuse ON tidegate_checkpoint");
     let is_whole = |it: &Value| it["sinks"]["postgres"]["without"] == serde_json::json!({});

@@ -49,11 +49,14 @@ impl Targets {
     /// By sink.
     pub(super) fn read(&self, cluster: &Cluster) -> [(&'static str, Seen); SINKS] {
         let folder = cluster.folder();
+        // What was lost with a spool comes again, under new sequences.
+        let may_repeat = !cluster.gaps(EXPORT).is_empty();
+        let is_history = |before: usize, after: usize| may_repeat || before < after;
         [
-            ("lake", by_python("lake", &folder.join("lake"), false)),
+            ("lake", by_python("lake", &folder.join("lake"), |_, _| false)),
             ("files", jsonl(&folder.join("files"))),
-            ("tables", by_python("delta", &folder.join("tables"), false)),
-            ("history", by_python("delta", &folder.join("history"), true)),
+            ("tables", by_python("delta", &folder.join("tables"), |_, _| false)),
+            ("history", by_python("delta", &folder.join("history"), is_history)),
             ("postgres", self.postgres()),
             ("kafka", self.kafka()),
         ]
@@ -104,8 +107,8 @@ pub(super) fn settings(cluster: &Cluster, database: &Postgres) -> String {
     )
 }
 
-/// A history has each change once, and the others have one row for each key.
-pub(super) fn by_python(kind: &str, folder: &Path, is_history: bool) -> Seen {
+/// `may_follow` says, by their transfers, whether a key may have one row after another.
+fn by_python(kind: &str, folder: &Path, may_follow: impl Fn(usize, usize) -> bool) -> Seen {
     let mut reader = Command::new(python());
     reader.args([concat!(env!("CARGO_MANIFEST_DIR"), "/readers/windows.py"), kind]);
     let output = reader.arg(folder.join(EXPORT)).output().unwrap();
@@ -118,8 +121,9 @@ pub(super) fn by_python(kind: &str, folder: &Path, is_history: bool) -> Seen {
         for (key, balance, transfer) in rows {
             let before = accounts.insert(key, Account { balance, transfer });
             assert!(
-                before.is_none_or(|it| is_history && it.transfer < transfer),
-                "a row is twice in window {number}"
+                before.is_none_or(|it| may_follow(it.transfer, transfer)),
+                "{} has a row twice in window {number}",
+                folder.display()
             );
         }
         (number, accounts)

@@ -11,7 +11,8 @@ use super::bank::commit;
 use super::ledger::{Accounts, Ledger};
 use super::targets::{SINKS, Targets, settings};
 use super::{
-    EXPORT, assert_verifies, cut, embedded, files, list, number, published, spec, text, verify,
+    EXPORT, assert_verifies, cut, embedded, files, folder_sink, list, number, published, spec,
+    text, verify,
 };
 
 /// Fails unless exactly this sink's check fails, with these words.
@@ -127,4 +128,24 @@ async fn a_window_still_verifies_a_day_later() {
     let process = cluster.pid(0);
     cluster.kill(0).await;
     faketime::clean(process);
+}
+
+/// The more collections an export has, the fewer windows the cluster keeps.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_window_that_the_cluster_has_forgotten_is_verified_from_its_manifest() {
+    let _lock = cluster_lock().await;
+    let (store, cluster) = tokio::join!(Documents::start(), Cluster::start(1));
+    for number in 0..900 {
+        store.write(&format!("c{number}"), [("a".to_owned(), "{}".to_owned())]).await.unwrap();
+    }
+    cluster.apply(&spec(&embedded(&store, 2), Some(""), &folder_sink(&cluster, "files", "jsonl")));
+    cluster.until("the snapshot is published", |it| published(it, 1) == 1).await;
+    let first = list(&cluster).remove(0);
+    for _ in 0..60 {
+        cut(&cluster);
+    }
+    assert!(number(&list(&cluster)[0]) > 1);
+    assert_eq!(cluster.json(&["window", "show", EXPORT, "1"])["window"], first["window"]);
+    assert_verifies(&cluster, 1);
+    assert_finds_bit(&cluster, "files", &files(&cluster.folder().join("files"), "jsonl")[0]);
 }
