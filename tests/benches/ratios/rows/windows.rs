@@ -1,5 +1,8 @@
 //! WINDOW: an export with windows of 1 s, compared with one without. Changes count when a reader can see
 //! them: with windows, when they are published.
+//!
+//! The rate is that of a fixed number of changes, from `apply` until all are visible. An endless source would
+//! measure how capture and sink share the cores, while the backlog grows.
 
 use std::time::Duration;
 
@@ -24,10 +27,12 @@ const SINKS: [(&str, Goal, Goal); 4] = [
     ("postgres", rate("WINDOW.postgres", "the same to PostgreSQL"), lag("WINDOW.postgres-lag")),
 ];
 const SHARDS: u32 = 4;
+/// Of each shard while the rate is measured; three times as many for a lake.
+const CHANGES: u64 = 100_000;
 /// Changes per second of each shard while the lag is measured.
 const STEADY: u32 = 500;
 const WARM_UP: Duration = Duration::from_secs(2);
-const RATE_TIME: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const LAG_TIME: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -88,13 +93,19 @@ async fn sample(
         (None, None) => format!("path = {:?}", folder.join("sink")),
     };
     let mut node = Node::start(&folder, Start::default()).await?;
-    let source = format!("shards = {SHARDS}\ndocument-bytes = 1024\nrate-per-second = {steady}");
+    let changes = if kind == "lake" { 3 * CHANGES } else { CHANGES };
+    let source = format!(
+        "shards = {SHARDS}\ndocument-bytes = 1024\nchanges = {changes}\nrate-per-second = {steady}"
+    );
     let window = if has_windows { "[window]\nevery = '1s'" } else { "" };
     let more = format!("{window}\n[[sink]]\nkind = '{kind}'\ndelay-ms = 1000\n{place}");
     node.apply(&generated(&name, &source, &more)).await?;
     let windows = has_windows.then(|| channel(&node.address)).transpose()?.map(WindowsClient::new);
     let mut run = Run { node, name, kind, windows };
-    let samples = run.watch(if steady == 0 { RATE_TIME } else { LAG_TIME }).await?;
+    let samples = match steady {
+        0 => vec![run.finish(changes * u64::from(SHARDS)).await?],
+        _ => run.watch(LAG_TIME).await?,
+    };
     run.node.stop().await?;
     if let Some(broker) = broker {
         broker.delete_topic(&format!("{}.orders", run.name)).await;
@@ -104,13 +115,22 @@ async fn sample(
 }
 
 impl Run {
+    async fn finish(&mut self, changes: u64) -> Outcome<Sample> {
+        let start = Instant::now();
+        while self.look().await?.1 < changes {
+            require(start.elapsed() < TIMEOUT, "all changes arrive")?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok((start.elapsed().as_secs_f64(), changes, changes))
+    }
+
     /// From one increase of the visible changes to another, at least `time` later.
     async fn watch(&mut self, time: Duration) -> Outcome<Vec<Sample>> {
         sleep(WARM_UP).await;
         let (start, mut samples, mut before) =
             (Instant::now(), Vec::<Sample>::new(), self.look().await?.1);
         loop {
-            require(start.elapsed() < 20 * time, "the sink makes progress")?;
+            require(start.elapsed() < TIMEOUT, "the sink makes progress")?;
             sleep(POLL_INTERVAL).await;
             let ((captured, visible), now) = (self.look().await?, start.elapsed().as_secs_f64());
             let has_grown = std::mem::replace(&mut before, visible) < visible;
@@ -141,8 +161,8 @@ impl Run {
 }
 
 fn rate_of(samples: &[Sample]) -> Outcome<f64> {
-    let (first, last) = samples.first().zip(samples.last()).ok_or("there are no samples")?;
-    Ok(float(last.2 - first.2) / (last.0 - first.0))
+    let (seconds, _, visible) = samples.last().ok_or("there are no samples")?;
+    Ok(float(*visible) / seconds)
 }
 
 fn lag_of(samples: &[Sample]) -> Outcome<f64> {
