@@ -238,8 +238,12 @@ impl ChangeStream for Stream {
 
     fn stopping(&self) -> Stopping {
         let time = self.position.reached;
+        let was_past = self.stop.is_some_and(|stop| stop.newest_ms >= stop.at_ms);
         match self.has_stopped {
-            true => Stopping::Stopped(Interval { after: time, upto: time }),
+            true => Stopping::Stopped(Interval {
+                after: if was_past { u64::MAX } else { time },
+                upto: time,
+            }),
             false => Stopping::Pending,
         }
     }
