@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/tidegate/target
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows fuzz fuzz-redis simulate cluster deps
+.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows members fuzz fuzz-redis simulate cluster deps
 
 # Only tests whose names contain this.
 F ?=
@@ -88,6 +88,10 @@ kills: deps ## Kill and freeze writers of the PostgreSQL and Kafka sinks; KILLS=
 windows: deps ## Check every window of a bank in every sink, through failovers and moves; MINUTES=10
 	cargo build --workspace --bins
 	MINUTES=$(or $(MINUTES),10) cargo test --workspace --test end_to_end -- --nocapture windows::bank::every
+
+members: deps ## Kill one of three members of a subscription every 20 s, and check every change; MINUTES=5
+	cargo build --workspace --bins
+	MINUTES=$(or $(MINUTES),5) cargo test --workspace --test end_to_end -- --nocapture subscriptions::members
 
 fuzz: deps ## Search for input that breaks a parser; F=dump MINUTES=60, without F all
 	./deploy/fuzz.sh "$(F)" $(MINUTES)

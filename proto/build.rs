@@ -31,6 +31,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         .btree_map(".")
         .boxed(".tidegate.v1.Change.details")
+        .boxed(".tidegate.v1.Details.failure")
+        .boxed(".tidegate.v1.Details.letter")
         .boxed(".tidegate.v1.Progress.cut")
         .boxed(".tidegate.v1.Progress.tally")
         .codec_path("crate::wire::ReservingCodec")

@@ -8,8 +8,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    access, apply, audit, cert, cluster, context, docs, doctor, export, feed, gap, node, position,
-    schema, shard, sink, snapshot, status, token, window,
+    access, apply, audit, cert, cluster, context, dlq, docs, doctor, export, feed, gap, node,
+    position, schema, shard, sink, snapshot, status, subscription, token, transform, window,
 };
 use crate::connect::Endpoints;
 use crate::contexts::{self, Context, Contexts};
@@ -243,6 +243,15 @@ pub(crate) enum Command {
     /// Feeds: an export's changes as a stream
     #[command(subcommand)]
     Feed(feed::FeedCommand),
+    /// Durable subscriptions: feeds whose place the cluster keeps
+    #[command(subcommand)]
+    Subscription(subscription::SubscriptionCommand),
+    /// Transforms: what an export leaves out, hides and reshapes
+    #[command(subcommand)]
+    Transform(transform::TransformCommand),
+    /// Dead letters: changes that a sink has not taken
+    #[command(subcommand)]
+    Dlq(dlq::DlqCommand),
     /// Gaps: recorded losses of history, and their repair
     #[command(subcommand)]
     Gap(gap::GapCommand),

@@ -36,14 +36,20 @@ pub(crate) fn line(text: &str) -> Result<()> {
     lines([text.as_bytes()])
 }
 
-/// Writes lines to standard output and flushes it.
+/// Writes lines to standard output and flushes it. No line is parted between two writes, so several
+/// processes can append to one file.
 pub(crate) fn lines<L: AsRef<[u8]>>(lines: impl IntoIterator<Item = L>) -> Result<()> {
-    let mut out = std::io::BufWriter::with_capacity(64 << 10, std::io::stdout().lock());
+    let (mut out, mut text) = (std::io::stdout().lock(), Vec::new());
     let write = || {
         for line in lines {
-            out.write_all(line.as_ref())?;
-            out.write_all(b"\n")?;
+            text.extend_from_slice(line.as_ref());
+            text.push(b'\n');
+            if text.len() >= 64 << 10 {
+                out.write_all(&text)?;
+                text.clear();
+            }
         }
+        out.write_all(&text)?;
         out.flush()
     };
     write().map_err(|error| Failure::of_output(&error))
@@ -53,6 +59,13 @@ pub(crate) fn lines<L: AsRef<[u8]>>(lines: impl IntoIterator<Item = L>) -> Resul
 pub(crate) fn note(text: &str) {
     // An error here cannot be reported anywhere.
     drop(writeln!(std::io::stderr(), "{text}"));
+}
+
+/// Says how far a command is, if somebody watches.
+pub(crate) fn progress(text: &str, format: Format) {
+    if format == Format::Table && std::io::stderr().is_terminal() {
+        note(text);
+    }
 }
 
 /// Reports why the command failed.

@@ -22,6 +22,8 @@ pub(crate) struct TroubleView {
     /// `still_ms`.
     pub(crate) failed: bool,
     pub(crate) still_ms: u64,
+    /// If not 0, the sink is neither, but has so many dead letters.
+    pub(crate) parked: u64,
     pub(crate) reason: String,
     pub(crate) remedy: String,
 }
@@ -35,6 +37,7 @@ impl From<&Trouble> for TroubleView {
             sink,
             failed: trouble.failed,
             still_ms: trouble.still_ms,
+            parked: trouble.parked,
             reason,
             remedy,
         }
@@ -59,6 +62,10 @@ impl TroubleView {
         };
         let what = match self.failed {
             true => "failed".to_owned(),
+            false if self.parked > 0 => format!(
+                "has {}",
+                human::plural(usize::try_from(self.parked).unwrap_or(usize::MAX), "dead letter")
+            ),
             false => {
                 let stalled = Duration::from_millis(self.still_ms);
                 format!("has been stalled for {}", time::duration(stalled))

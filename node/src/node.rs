@@ -12,9 +12,12 @@ use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::memory::Memory;
 use tidegate_proto::v1::admin_server::AdminServer;
 use tidegate_proto::v1::catalog_server::CatalogServer;
+use tidegate_proto::v1::dead_letters_server::DeadLettersServer;
 use tidegate_proto::v1::exchange_server::Exchange as _;
 use tidegate_proto::v1::feed_server::{Feed as _, FeedServer};
 use tidegate_proto::v1::raft_server::RaftServer;
+use tidegate_proto::v1::subscriptions_server::SubscriptionsServer;
+use tidegate_proto::v1::transforms_server::TransformsServer;
 use tidegate_proto::v1::windows_server::WindowsServer;
 use tidegate_proto::v1::{Export, Shard, ShardId};
 use tidegate_raft_store::State;
@@ -25,6 +28,9 @@ use crate::access::{self, Access};
 use crate::api::admin::{self, AdminService};
 use crate::api::catalog::CatalogService;
 use crate::api::feed::FeedService;
+use crate::api::letters::LettersService;
+use crate::api::subscriptions::SubscriptionsService;
+use crate::api::transforms::TransformsService;
 use crate::api::windows::WindowsService;
 use crate::clock::{self, Hybrid};
 use crate::cluster::placement;
@@ -196,6 +202,9 @@ async fn services(
         .add_service(AdminServer::new(admin))
         .add_service(CatalogServer::new(CatalogService(control.clone())))
         .add_service(WindowsServer::new(WindowsService(context.clone())))
+        .add_service(DeadLettersServer::new(LettersService(context.clone())))
+        .add_service(SubscriptionsServer::new(SubscriptionsService(context.clone())))
+        .add_service(TransformsServer::new(TransformsService))
         .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }
 
@@ -214,7 +223,8 @@ fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {
     tasks.spawn("windows", windows::run(context.clone()));
     let (spool, cluster) = (Arc::clone(&context.spool), control.clone());
     let mut retentions = Retentions::new();
-    let keep = move |shard| keep(&cluster, shard, &mut retentions);
+    let disk = Arc::clone(&spool);
+    let keep = move |shard| keep(&cluster, shard, &mut retentions, disk.is_short());
     tasks.spawn("retention", spool::run_retention(spool, keep));
     tasks.spawn("audit", admin::run_audit(control.clone(), data.to_owned()));
     tasks.spawn("gauges", update_gauges(control.clone(), Arc::clone(&context.spool)));
@@ -224,7 +234,12 @@ fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {
 type Retentions = HashMap<u64, (u64, Option<RetentionConfig>)>;
 
 /// What a shard's log must keep, according to the replicated state.
-fn keep(control: &Control, shard: ShardId, retentions: &mut Retentions) -> Option<Keep> {
+fn keep(
+    control: &Control,
+    shard: ShardId,
+    retentions: &mut Retentions,
+    is_short: bool,
+) -> Option<Keep> {
     control.read(|state| {
         let entry = state.shard(shard)?;
         let export = state.export(shard.export_id)?;
@@ -238,8 +253,14 @@ fn keep(control: &Control, shard: ShardId, retentions: &mut Retentions) -> Optio
                 retention?
             }
         };
+        // Capture comes first: on a full disk, subscriptions hold back nothing.
+        let behind_bytes = if is_short { 0 } else { retention.behind_bytes };
         Some(Keep {
-            delivered: spool::not_needed(entry, export),
+            delivered: spool::not_needed(entry, export).min(spool::not_held(
+                state,
+                entry,
+                behind_bytes,
+            )),
             age: Duration::from_secs(u64::from(retention.hours) * 3600),
             bytes: retention.bytes,
             deletes: spool::deletes_wanted(entry),

@@ -6,10 +6,9 @@
 //! sum. Gauges are set every few seconds; one that no longer is, such as that of a deleted
 //! export, disappears.
 
-use std::collections::BTreeMap;
+mod feeds;
+
 use std::io::IsTerminal as _;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{
@@ -20,6 +19,8 @@ use metrics_util::MetricKindMask;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_proto::Told;
 use tracing_subscriber::EnvFilter;
+
+pub use self::feeds::{FeedGauge, feed_open};
 
 /// Changes captured into a spool. Labels: export.
 const CAPTURED_CHANGES: &str = "tidegate_captured_changes_total";
@@ -36,6 +37,11 @@ const DELIVERED_BYTES: &str = "tidegate_delivered_bytes_total";
 /// Seconds from capture until durable at the sink; of a change that waits, its age so far.
 /// Labels: export, sink.
 const DELIVERY_LAG: &str = "tidegate_delivery_lag_seconds";
+/// Changes that a sink has refused, and its dead letters now. Labels: export, sink.
+const PARKED: &str = "tidegate_parked_total";
+const DEAD_LETTERS: &str = "tidegate_dead_letters";
+/// Labels: export, subscription.
+const SUBSCRIPTION_BEHIND: &str = "tidegate_subscription_behind";
 /// Seconds from when a window was sealed until a sink had published it. Labels: export, sink.
 const PUBLISH_LAG: &str = "tidegate_window_publish_seconds";
 /// Bytes sent to feed subscribers. Labels: export.
@@ -154,6 +160,9 @@ fn describe() {
         Unit::Seconds,
         "from capture until durable at the sink; of changes that wait, their age so far"
     );
+    describe_counter!(PARKED, "changes that were refused and parked");
+    describe_gauge!(DEAD_LETTERS, "changes that are parked, or wait behind one that is");
+    describe_gauge!(SUBSCRIPTION_BEHIND, "changes that are captured and not acknowledged");
     describe_histogram!(PUBLISH_LAG, Unit::Seconds, "from sealing a window until it is published");
     describe_counter!(FED_BYTES, Unit::Bytes, "bytes sent to feed subscribers");
     describe_counter!(REGION_SENT, Unit::Bytes, "batches from another region, as sent");
@@ -214,6 +223,20 @@ pub fn delivered(export: &str, sink: &str, records: u64, bytes: u64, lag_ms: i64
     histogram!(DELIVERY_LAG, &labels).record(f64::from(lag_ms) / 1000.0);
 }
 
+pub(crate) fn parked(export: &str, sink: &str, count: u64) {
+    counter!(PARKED, "export" => export.to_owned(), "sink" => sink.to_owned()).increment(count);
+}
+
+pub(crate) fn dead_letters(export: &str, sink: &str, count: usize) {
+    gauge!(DEAD_LETTERS, "export" => export.to_owned(), "sink" => sink.to_owned())
+        .set(count as f64);
+}
+
+pub(crate) fn subscription_behind(export: &str, name: &str, changes: u64) {
+    gauge!(SUBSCRIPTION_BEHIND, "export" => export.to_owned(), "subscription" => name.to_owned())
+        .set(changes as f64);
+}
+
 pub(crate) fn published(export: &str, sink: &str, lag_ms: i64) {
     let lag = Duration::from_millis(lag_ms.max(0).cast_unsigned());
     histogram!(PUBLISH_LAG, "export" => export.to_owned(), "sink" => sink.to_owned()).record(lag);
@@ -241,57 +264,12 @@ pub fn crossed(from: &str, sent: u64, raw: u64) {
     counter!(REGION_RAW, "from" => from.to_owned()).increment(raw);
 }
 
-/// The feeds being served, by number: the export, and how many changes the feed lacks.
-static SERVED: Mutex<BTreeMap<u64, (String, u64)>> = Mutex::new(BTreeMap::new());
-
-/// Counts a feed as served until the returned value is dropped.
-#[must_use]
-pub fn feed_open() -> FeedGauge {
-    static NUMBER: AtomicU64 = AtomicU64::new(0);
-    let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    served(|feeds| drop(feeds.insert(number, (String::new(), 0))));
-    FeedGauge(number)
-}
-
-/// Counts one feed until dropped.
-#[derive(Debug)]
-pub struct FeedGauge(u64);
-
-impl FeedGauge {
-    /// The feed serves `export` and lacks this many changes.
-    pub fn lacks(&self, export: &str, changes: u64) {
-        served(|feeds| drop(feeds.insert(self.0, (export.to_owned(), changes))));
-    }
-}
-
-impl Drop for FeedGauge {
-    fn drop(&mut self) {
-        served(|feeds| drop(feeds.remove(&self.0)));
-    }
-}
-
-/// Changes the list of feeds and updates their gauges.
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-fn served(change: impl FnOnce(&mut BTreeMap<u64, (String, u64)>)) {
-    let mut feeds = SERVED.lock().unwrap_or_else(PoisonError::into_inner);
-    change(&mut feeds);
-    gauge!(FEEDS).set(feeds.len() as f64);
-    let mut slowest = BTreeMap::<&str, u64>::new();
-    for (export, lacks) in feeds.values().filter(|(export, _)| !export.is_empty()) {
-        let most = slowest.entry(export.as_str()).or_default();
-        *most = (*most).max(*lacks);
-    }
-    for (export, lacks) in slowest {
-        gauge!(FEED_LAG, "export" => export.to_owned()).set(lacks as f64);
-    }
-}
-
 /// This node's role and progress in the Raft group.
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 entries are far off")]
 pub fn group(leads: bool, applied: u64) {
     gauge!(LEADER).set(f64::from(u8::from(leads)));
     gauge!(APPLIED).set(applied as f64);
-    served(|_| {});
+    feeds::served(|_| {});
 }
 
 /// How far one sink of an export is behind, over all its shards.

@@ -8,27 +8,11 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::document::content_hash;
-use crate::frame::{Codec, Frame};
+use crate::draft::Draft;
+use crate::frame::{Codec, Frame, LETTERS};
 use crate::ids::{Epoch, Sequence};
 use crate::v1::{Change, ChangeBatch, Details, Novelty, Operation, Progress, Rewound};
 use crate::window::Counter;
-
-/// A change to push into a [`BatchBuilder`], which copies all of it.
-#[derive(Clone, Copy, Debug)]
-pub struct Draft<'a> {
-    /// What happened.
-    pub operation: Operation,
-    /// The collection's name.
-    pub collection: &'a str,
-    /// The encoded key.
-    pub key: &'a [u8],
-    /// Variant metadata and value after the change; `None` on delete.
-    pub document: Option<(&'a [u8], &'a [u8])>,
-    /// Metadata and value before the change, if the source reports them.
-    pub before: Option<(&'a [u8], &'a [u8])>,
-    /// When the source committed it: milliseconds since 1970; 0 if unknown.
-    pub committed_ms: i64,
-}
 
 /// What an owner adds to collected changes when it encodes them as a frame.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +79,8 @@ pub struct BatchBuilder {
     /// The index of the dictionary that was used last.
     recent: u32,
     committed_ms: i64,
+    /// See `ChangeBatch::transform`.
+    transform: String,
 }
 
 #[derive(Clone, Debug)]
@@ -216,6 +202,30 @@ impl BatchBuilder {
         self.schemas = self.collections.iter().map(|name| version_of(name)).collect();
     }
 
+    /// Names the version of the transforms that the changes have passed.
+    pub fn name_transform(&mut self, version: &str) {
+        version.clone_into(&mut self.transform);
+    }
+
+    /// The changes as they were pushed, each with its encoded [`Details`]; those are empty if it has none.
+    pub fn drafts(&self) -> impl Iterator<Item = (Draft<'_>, &[u8])> {
+        let document = |dictionary: u32, value: &Range<usize>| {
+            let names = self.dictionaries.get(dictionary as usize).filter(|_| !value.is_empty())?;
+            Some((&self.arena[names.clone()], &self.arena[value.clone()]))
+        };
+        self.entries.iter().map(move |entry| {
+            let draft = Draft {
+                operation: entry.operation,
+                collection: &self.collections[entry.collection as usize],
+                key: &self.arena[entry.key.clone()],
+                document: document(entry.dictionary, &entry.document),
+                before: document(entry.before_dictionary, &entry.before),
+                committed_ms: entry.committed_ms,
+            };
+            (draft, &self.arena[entry.details.clone()])
+        })
+    }
+
     /// Removes every change for which `keep` returns `false`; returns how many.
     pub fn retain(&mut self, mut keep: impl FnMut(Pending<'_>) -> bool) -> usize {
         let entries = std::mem::take(&mut self.entries);
@@ -230,6 +240,7 @@ impl BatchBuilder {
         self.entries.clear();
         self.collections.clear();
         self.schemas.clear();
+        self.transform.clear();
         self.dictionaries.clear();
         self.known.clear();
         self.recent = 0;
@@ -249,8 +260,15 @@ impl BatchBuilder {
             clock: stamp.clock,
             rewound: stamp.rewound,
             schemas: self.schemas.clone(),
+            transform: self.transform.clone(),
+            letters: false,
         };
         let mut payload = Vec::with_capacity(head.encoded_len() + self.bytes());
+        let has_letters = self.entries.first().is_some_and(|it| it.operation == Operation::Letter);
+        if has_letters {
+            payload.extend(LETTERS);
+        }
+        let codec = if has_letters { Codec::None } else { codec };
         // Protobuf allows any order of fields, so the lists can follow.
         head.encode_raw(&mut payload);
         for dictionary in &self.dictionaries {

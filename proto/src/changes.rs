@@ -1,10 +1,14 @@
 //! The collections, dictionaries and documents that the changes of a decoded batch refer to.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
+use crate::batch::{BatchBuilder, Stamp, Told};
 use crate::document::{Dictionary, Part};
-use crate::frame::FrameError;
-use crate::v1::{Change, ChangeBatch, Details};
+use crate::draft::Draft;
+use crate::frame::{Codec, Frame, FrameError};
+use crate::v1::{Change, ChangeBatch, Details, Failure, Letter, Rewound};
 
 impl ChangeBatch {
     /// The name of the collection that `change` of this batch belongs to; empty for the mark of a
@@ -24,6 +28,59 @@ impl ChangeBatch {
     pub fn schema_version(&self, change: &Change) -> Option<u32> {
         let version = self.schemas.get(change.collection as usize).copied();
         version.filter(|version| *version != 0 && !change.document.is_empty())
+    }
+
+    /// Appends `change` of this batch to `out`.
+    ///
+    /// # Errors
+    ///
+    /// As [`ChangeBatch::collection`].
+    pub fn copy_to(&self, change: &Change, out: &mut BatchBuilder) -> Result<(), FrameError> {
+        let names = |number, value: &Bytes| {
+            (!value.is_empty()).then(|| self.dictionary(number)).transpose()
+        };
+        let after = names(change.dictionary, &change.document)?;
+        let before = names(change.before_dictionary, &change.before)?;
+        out.push(&Draft {
+            operation: change.operation(),
+            collection: self.collection(change)?,
+            key: &change.key,
+            document: after.map(|names| (&names[..], &change.document[..])),
+            before: before.map(|names| (&names[..], &change.before[..])),
+            committed_ms: change.committed_ms,
+        });
+        if let Some(details) = &change.details {
+            out.attach(details);
+        }
+        Ok(())
+    }
+
+    /// A frame with only the changes at `run`, under their sequences. `frame` is what this batch was
+    /// decoded from. It has no progress, and names no schemas.
+    ///
+    /// # Errors
+    ///
+    /// As [`ChangeBatch::collection`].
+    pub fn extract(
+        &self,
+        frame: &Frame,
+        run: Range<usize>,
+        rewound: Option<Rewound>,
+    ) -> Result<Frame, FrameError> {
+        let (from, changes) = (run.start as u64, &self.changes[run]);
+        let mut builder = BatchBuilder::default();
+        changes.iter().try_for_each(|change| self.copy_to(change, &mut builder))?;
+        builder.name_transform(&self.transform);
+        let stamp = Stamp {
+            epoch: frame.epoch(),
+            first: frame.first().plus(from),
+            captured_ms: self.captured_ms,
+            clock: self.clock + from,
+            rewound,
+            told: changes.iter().map(Told::of).collect(),
+            ..Stamp::default()
+        };
+        Ok(builder.encode(stamp, Codec::None))
     }
 
     /// The dictionary with this number, which documents of the batch refer to.
@@ -74,6 +131,20 @@ impl<'a> Documents<'a> {
         }
         let names = self.0.get(dictionary as usize).ok_or_else(|| missing("dictionary"))?;
         Ok(Some(Part::new(*names, value)))
+    }
+}
+
+impl Change {
+    /// Why transforms have failed on it, and what is kept of it.
+    #[must_use]
+    pub fn failure(&self) -> Option<&Failure> {
+        self.details.as_ref()?.failure.as_deref()
+    }
+
+    /// The dead letter that it is a copy of.
+    #[must_use]
+    pub fn letter(&self) -> Option<&Letter> {
+        self.details.as_ref()?.letter.as_deref()
     }
 }
 

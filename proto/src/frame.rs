@@ -21,6 +21,9 @@ pub const PAYLOAD_BYTES_MAX: usize = 40 << 20;
 const MAGIC: [u8; 2] = *b"TG";
 const VERSION: u8 = 1;
 
+/// The encoding of `ChangeBatch.letters`, if set.
+pub(crate) const LETTERS: [u8; 2] = [10 << 3, 1];
+
 /// The compression of a payload. The numbers are stored on disk and never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Codec {
@@ -140,6 +143,13 @@ impl Frame {
     #[must_use]
     pub fn raw_bytes(&self) -> u32 {
         self.u32_at(24)
+    }
+
+    /// Whether it has copies of dead letters, and nothing else. Decodes nothing: such a payload is not
+    /// compressed, and begins with `ChangeBatch.letters`.
+    #[must_use]
+    pub fn has_letters(&self) -> bool {
+        self.codec() == Ok(Codec::None) && self.0[HEADER_BYTES..].starts_with(&LETTERS)
     }
 
     /// Decompresses and decodes the payload. Byte fields of the result share one buffer: this

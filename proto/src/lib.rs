@@ -9,6 +9,7 @@ mod batch; // encoding of batches
 mod changes; // collections, dictionaries and documents of a decoded batch
 mod decimal; // exact numbers
 pub mod document; // typed values as Variant
+mod draft; // a change before it is in a batch
 mod frame; // one encoded batch
 pub mod hex; // bytes as text
 mod ids; // ids, epochs, sequences
@@ -20,10 +21,11 @@ mod token; // positions in a feed
 pub mod window; // counts and hashes of windows
 mod wire; // encoding of gRPC messages
 
-pub use batch::{BatchBuilder, Draft, Pending, Stamp, Told};
+pub use batch::{BatchBuilder, Pending, Stamp, Told};
 pub use changes::Documents;
 pub use decimal::Decimal;
 pub use document::{DocumentError, Value, content_hash};
+pub use draft::Draft;
 pub use frame::{Codec, Frame, FrameError, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 pub use ids::{Epoch, NodeId, Sequence};
 pub use key::{KEY_BYTES_MAX, Key, KeyError, KeyPart};

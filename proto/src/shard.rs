@@ -1,6 +1,6 @@
 //! What follows from the stored row of a shard alone.
 
-use crate::v1::Shard;
+use crate::v1::{Progress, Shard, SnapshotState, Subscription};
 
 impl Shard {
     /// Its name, unique within the export.
@@ -37,8 +37,22 @@ impl Shard {
     /// not have yet, times the average size of a change.
     #[must_use]
     pub fn held_back(&self, sink: &str) -> u64 {
+        self.bytes_after(self.delivered.get(sink).map_or(0, |at| at.sequence))
+    }
+
+    /// Whether rows of the snapshot requested last are still to come.
+    #[must_use]
+    pub fn has_rows_to_come(&self) -> bool {
+        let progress = self.captured.as_ref().and_then(|at| at.progress.as_ref());
+        let is_over =
+            |it: &Progress| it.round >= self.round && it.snapshot() != SnapshotState::Running;
+        !self.canceled && !progress.is_some_and(is_over)
+    }
+
+    /// About how many bytes of its spool follow the sequence `has`.
+    #[must_use]
+    pub fn bytes_after(&self, has: u64) -> u64 {
         let Some(captured) = &self.captured else { return 0 };
-        let has = self.delivered.get(sink).map_or(0, |at| at.sequence);
         let average = captured.bytes.checked_div(captured.records).unwrap_or(0);
         captured.sequence.saturating_sub(has).saturating_mul(average)
     }
@@ -62,6 +76,14 @@ impl Shard {
         let had = unfilled.map_or(0, |it| it.had);
         let delivered = self.delivered.get(sink).map_or(0, |at| at.sequence);
         if had == 0 && self.set_aside.contains_key(sink) { delivered } else { had }
+    }
+}
+
+impl Subscription {
+    /// The last sequence of `shard` that it has acknowledged; 0 for none.
+    #[must_use]
+    pub fn acknowledged_of(&self, shard: &Shard) -> u64 {
+        self.acknowledged.get(&shard.id.unwrap_or_default().index).copied().unwrap_or(0)
     }
 }
 

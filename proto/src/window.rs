@@ -56,12 +56,14 @@ impl Counter {
         *match change.operation {
             Operation::Insert => &mut counts.inserts,
             Operation::Update => &mut counts.updates,
-            Operation::Upsert => &mut counts.upserts,
+            Operation::Upsert | Operation::Untransformed => &mut counts.upserts,
+            Operation::Letter => &mut counts.letters,
             Operation::Delete => &mut counts.deletes,
             Operation::Snapshot => &mut counts.rows,
             Operation::Gap | Operation::Unspecified => &mut counts.gaps,
         } += 1;
-        let is_change = !matches!(change.operation, Operation::Snapshot | Operation::Gap);
+        let is_change =
+            !matches!(change.operation, Operation::Snapshot | Operation::Gap | Operation::Letter);
         counts.late += u64::from(is_change && ms != 0 && ms < self.late_before_ms);
         counts.looked_up += u64::from(looked_up);
 
@@ -88,7 +90,13 @@ impl Counts {
     /// The number of sequences that were counted.
     #[must_use]
     pub fn changes(&self) -> u64 {
-        self.inserts + self.updates + self.upserts + self.deletes + self.rows + self.gaps
+        self.inserts
+            + self.updates
+            + self.upserts
+            + self.deletes
+            + self.rows
+            + self.gaps
+            + self.letters
     }
 
     /// What was added since `earlier`.
@@ -111,6 +119,7 @@ impl Counts {
             deletes: each(self.deletes, other.deletes),
             rows: each(self.rows, other.rows),
             gaps: each(self.gaps, other.gaps),
+            letters: each(self.letters, other.letters),
             late: each(self.late, other.late),
             looked_up: each(self.looked_up, other.looked_up),
             hash: format!("{sum:032x}"),

@@ -59,6 +59,12 @@ pub(crate) enum Row {
     /// One per sealed window, deleted when it is old. Key: tag, export u64, number u64.
     /// Value: `WindowEntry`.
     Window(u64, u64),
+    /// One per dead letter, deleted when it is delivered, replaced or purged.
+    /// Key: tag, export u64, index u32, number u64. Value: `DeadLetter`.
+    Letter(ShardId, u64),
+    /// One per durable subscription, rewritten with each acknowledgement.
+    /// Key: tag, export u64, id u64. Value: `Subscription`.
+    Subscription(u64, u64),
 }
 
 const FORMAT: u8 = 0x00;
@@ -77,6 +83,8 @@ const GRANT: u8 = 0x25;
 const AUDIT: u8 = 0x26;
 const SCHEMA: u8 = 0x27;
 const WINDOW: u8 = 0x28;
+const LETTER: u8 = 0x29;
+const SUBSCRIPTION: u8 = 0x2a;
 
 /// The end of the log entries, exclusive.
 pub(crate) const LOG_END: [u8; 1] = [LOG + 1];
@@ -102,6 +110,12 @@ impl Key {
             Self::Row(Row::Shard(shard)) => join(SHARD, &[&shard_bytes(shard)]),
             Self::Row(Row::Gap(shard, number)) => {
                 join(GAP, &[&shard_bytes(shard), &number.to_be_bytes()])
+            }
+            Self::Row(Row::Letter(shard, number)) => {
+                join(LETTER, &[&shard_bytes(shard), &number.to_be_bytes()])
+            }
+            Self::Row(Row::Subscription(export, id)) => {
+                join(SUBSCRIPTION, &[&export.to_be_bytes(), &id.to_be_bytes()])
             }
             Self::Row(Row::Grant(id)) => join(GRANT, &[&id.to_be_bytes()]),
             Self::Row(Row::Audit(number)) => join(AUDIT, &[&number.to_be_bytes()]),
@@ -131,13 +145,18 @@ impl Key {
             GRANT => return number(rest).map(|id| Self::Row(Row::Grant(id))),
             AUDIT => return number(rest).map(|number| Self::Row(Row::Audit(number))),
             SHARD => return shard(rest).map(|shard| Self::Row(Row::Shard(shard))),
-            GAP => {
+            GAP | LETTER => {
+                let row = if tag == GAP { Row::Gap } else { Row::Letter };
                 let (head, tail) = rest.split_at_checked(SHARD_BYTES)?;
-                return Some(Self::Row(Row::Gap(shard(head)?, number(tail)?)));
+                return Some(Self::Row(row(shard(head)?, number(tail)?)));
             }
-            SCHEMA | WINDOW => {
+            SCHEMA | WINDOW | SUBSCRIPTION => {
                 let (export, tail) = rest.split_at_checked(8)?;
-                let row = if tag == SCHEMA { Row::Schema } else { Row::Window };
+                let row = match tag {
+                    SCHEMA => Row::Schema,
+                    WINDOW => Row::Window,
+                    _ => Row::Subscription,
+                };
                 return Some(Self::Row(row(number(export)?, number(tail)?)));
             }
             _ => return None,
@@ -162,6 +181,12 @@ impl fmt::Display for Key {
             Self::Row(Row::Export(id)) => write!(f, "export {id}"),
             Self::Row(Row::Shard(shard)) => write!(f, "shard {shard}"),
             Self::Row(Row::Gap(shard, number)) => write!(f, "gap {number} of shard {shard}"),
+            Self::Row(Row::Letter(shard, number)) => {
+                write!(f, "dead letter {number} of shard {shard}")
+            }
+            Self::Row(Row::Subscription(export, id)) => {
+                write!(f, "subscription {id} of export {export}")
+            }
             Self::Row(Row::Grant(id)) => write!(f, "grant {id}"),
             Self::Row(Row::Audit(number)) => write!(f, "entry {number} of the audit trail"),
             Self::Row(Row::Schema(id, number)) => write!(f, "schema {number} of export {id}"),

@@ -11,7 +11,7 @@ import json
 import os
 import sys
 
-ROWS = "SELECT _key, balance, transfer FROM t"
+ROWS = "SELECT _key, _sequence, balance, transfer FROM t ORDER BY _sequence"
 
 
 def manifests(folder):
@@ -29,8 +29,8 @@ def lake(folder):
         files = [os.path.join(folder, "..", file["path"]) for file in manifest["content"]["files"]]
         sql = f"SELECT key, document FROM read_parquet({files}, hive_partitioning = false) ORDER BY clock"
         for key, document in duckdb.sql(sql).fetchall() if files else []:
-            accounts[json.loads(key)] = [int(document["balance"]), int(document["transfer"])]
-        yield manifest["window"]["number"], [[key, *account] for key, account in accounts.items()]
+            accounts[json.loads(key)] = document and [int(document["balance"]), int(document["transfer"])]
+        yield manifest["window"]["number"], [[key, *account] for key, account in accounts.items() if account]
 
 
 def delta(folder):
@@ -45,8 +45,11 @@ def delta(folder):
         commits = [operations[it] for it in range(before + 1, version + 1) if operations[it] != "OPTIMIZE"]
         assert commits in ([], [f"WINDOW {number}"]), (number, commits)
         table.load_as_version(version)
-        rows = pyarrow.table(QueryBuilder().register("t", table).execute(ROWS).read_all())
-        yield number, [list(row.values()) for row in rows.to_pylist()]
+        rows = pyarrow.table(QueryBuilder().register("t", table).execute(ROWS).read_all()).to_pylist()
+        # In a history, a delete ends the earlier rows of its key, which are in the same shard.
+        deleted = {row["_key"]: row["_sequence"] for row in rows if row["balance"] is None}
+        rows = [row for row in rows if row["_sequence"] > deleted.get(row["_key"], 0)]
+        yield number, [[row["_key"], row["balance"], row["transfer"]] for row in rows]
 
 
 if __name__ == "__main__":

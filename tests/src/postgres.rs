@@ -62,6 +62,12 @@ pub struct Postgres {
 }
 
 impl Postgres {
+    /// Has all its files and its log.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
     /// Starts a server that does not sync: its data survives a crash of the process, but not of the
     /// machine. `settings` are further ones, as `name=value`.
     ///

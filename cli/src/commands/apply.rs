@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
-use tidegate_proto::v1::PlanResponse;
+use tidegate_proto::v1::{PlanResponse, StartSnapshotRequest};
 
 use crate::args::Common;
 use crate::cluster::Cluster;
@@ -39,6 +39,13 @@ pub(crate) struct FileArgs {
     file: PathBuf,
 }
 
+impl FileArgs {
+    /// The file's text, which is TOML.
+    pub(super) fn read(&self) -> Result<String> {
+        read(&self.file)
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
@@ -46,6 +53,9 @@ pub(crate) struct ApplyArgs {
     /// Apply it even if a check failed
     #[arg(long)]
     force: bool,
+    /// If its transforms change, also write all rows again, as `snapshot start` does
+    #[arg(long)]
+    rewrite: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -55,6 +65,8 @@ struct PlanView {
     version: u64,
     steps: Vec<StepView>,
     checks: Vec<CheckView>,
+    /// The transforms change, and `--rewrite` would write all rows again.
+    offers_rewrite: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -71,6 +83,8 @@ struct AppliedView {
     /// The same as `replaced` if there was nothing to change.
     version: u64,
     steps: Vec<StepView>,
+    /// All rows are being written again.
+    rewrites: bool,
 }
 
 impl From<PlanResponse> for PlanView {
@@ -79,6 +93,7 @@ impl From<PlanResponse> for PlanView {
         Self {
             name: plan.name,
             version: plan.version,
+            offers_rewrite: plan.offers_rewrite,
             steps: plan.steps.into_iter().map(step).collect(),
             checks: plan.checks.into_iter().map(CheckView::from).collect(),
         }
@@ -98,7 +113,7 @@ impl PlanView {
 
 /// Shows what applying the file would change; fails if a check does not pass.
 pub(crate) async fn plan(args: &FileArgs, mut cluster: Cluster, format: Format) -> Result<()> {
-    let spec = read(&args.file)?;
+    let spec = args.read()?;
     let plan = PlanView::from(cluster.plan(&spec).await?);
     output::show(format, &plan, table)?;
     doctor::verdict(&plan.checks)
@@ -106,7 +121,7 @@ pub(crate) async fn plan(args: &FileArgs, mut cluster: Cluster, format: Format) 
 
 /// Applies the file, after showing the plan and asking for confirmation where it is needed.
 pub(crate) async fn apply(args: &ApplyArgs, mut cluster: Cluster, common: &Common) -> Result<()> {
-    let spec = read(&args.file.file)?;
+    let spec = args.file.read()?;
     let plan = PlanView::from(cluster.plan(&spec).await?);
     if common.output == Format::Table {
         output::line(&table(&plan))?;
@@ -120,13 +135,43 @@ pub(crate) async fn apply(args: &ApplyArgs, mut cluster: Cluster, common: &Commo
         }
         cluster.apply(&spec, plan.version).await?
     };
+    let rewrites =
+        plan.offers_rewrite && rewrite(&plan.name, args.rewrite, &mut cluster, common).await?;
     let PlanView { name, version: replaced, steps, .. } = plan;
-    let document = AppliedView { name, replaced, version, steps };
+    let document = AppliedView { name, replaced, version, steps, rewrites };
     output::show(common.output, &document, |it| match (it.replaced, it.version) {
         (0, version) => format!("created export {} (version {version})", it.name),
         (old, new) if old == new => format!("export {} already matches the file", it.name),
+        (_, version) if it.rewrites => format!(
+            "changed export {0} (version {version}); its rows are written again: see `tidegate snapshot show {0}`",
+            it.name
+        ),
         (_, version) => format!("changed export {} (version {version})", it.name),
     })
+}
+
+/// Starts a snapshot if that is `wanted`, or if somebody is there to say so. Returns whether it has.
+async fn rewrite(
+    export: &str,
+    wanted: bool,
+    cluster: &mut Cluster,
+    common: &Common,
+) -> Result<bool> {
+    let asked =
+        || output::confirm("Write all rows again with the new transforms?", false, common.output);
+    if !wanted && (common.yes || !asked().unwrap_or(false)) {
+        output::note(&format!(
+            "rows keep their old form until they change; `tidegate snapshot start {export}` writes all again"
+        ));
+        return Ok(false);
+    }
+    let started = cluster
+        .start_snapshot(StartSnapshotRequest {
+            export: export.to_owned(),
+            ..StartSnapshotRequest::default()
+        })
+        .await;
+    started.map(|()| true).map_err(|why| Failure::failed(format!("the file is applied, but its rows are not written again: {why}; run `tidegate snapshot start {export}` later")))
 }
 
 fn confirm(plan: &PlanView, force: bool, common: &Common) -> Result<bool> {
@@ -183,7 +228,13 @@ mod tests {
     fn plan(version: u64, steps: usize) -> PlanView {
         let step = |_| StepView { verb: "add".to_owned(), what: "sink a".to_owned() };
         let steps = (0..steps).map(step).collect();
-        PlanView { name: "orders".to_owned(), version, steps, checks: Vec::new() }
+        PlanView {
+            name: "orders".to_owned(),
+            version,
+            steps,
+            checks: Vec::new(),
+            offers_rewrite: false,
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub(crate) mod cert;
 pub(crate) mod cluster;
 pub(crate) mod context;
+pub(crate) mod dlq;
 pub(crate) mod docs;
 pub(crate) mod doctor;
 pub(crate) mod export;
@@ -21,7 +22,9 @@ pub(crate) mod sink;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 mod steps;
+pub(crate) mod subscription;
 pub(crate) mod token;
+pub(crate) mod transform;
 pub(crate) mod window;
 
 pub use self::docs::read_file_of_documents;
@@ -57,6 +60,11 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         Command::Window(command) => window::run(command, common.nodes()?, common.output).await,
         Command::Sink(command) => sink::run(command, cluster()?, common.output).await,
         Command::Feed(command) => feed::run(command, &common).await,
+        Command::Transform(command) => {
+            transform::run(command, common.nodes()?, common.output).await
+        }
+        Command::Dlq(command) => dlq::run(command, &common).await,
+        Command::Subscription(command) => subscription::run(command, &common).await,
         Command::Gap(command) => gap::run(command, cluster()?, common.output).await,
         Command::Position(command) => position::run(command, cluster()?, &common).await,
         Command::Docs(command) => docs::run(command, &common).await,

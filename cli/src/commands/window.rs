@@ -173,7 +173,7 @@ async fn verify(
         nodes.ask(|it| async { client(it).verify_window(request.clone()).await }).await?;
     let mut checks = Vec::new();
     while let Some(check) = next(&mut answers).await? {
-        progress(&format!("checked {}", check.name), format);
+        output::progress(&format!("checked {}", check.name), format);
         checks.push(CheckView::from(check));
     }
     let verdict = doctor::verdict(&checks);
@@ -186,21 +186,15 @@ async fn follow(
     no_wait: bool,
     format: Format,
 ) -> Result<WindowEntry> {
-    progress("waiting for every shard to reach the cut", format);
+    output::progress("waiting for every shard to reach the cut", format);
     let mut entry =
         next(&mut entries).await?.ok_or_else(|| Failure::failed("the node has cut no window"))?;
-    progress("sealed", format);
+    output::progress("sealed", format);
     while !no_wait && let Some(later) = next(&mut entries).await? {
-        progress(&format!("published in {}", sinks(&later)), format);
+        output::progress(&format!("published in {}", sinks(&later)), format);
         entry = later;
     }
     Ok(entry)
-}
-
-fn progress(text: &str, format: Format) {
-    if format == Format::Table && std::io::IsTerminal::is_terminal(&std::io::stderr()) {
-        output::note(text);
-    }
 }
 
 fn list(view: &WindowsView) -> String {
@@ -229,6 +223,7 @@ fn sinks(entry: &WindowEntry) -> String {
     let each =
         entry.sinks.iter().map(|(name, it)| match (it.skipped.is_empty(), it.without.len()) {
             (false, _) => format!("{name} (skipped)"),
+            (true, 0) if it.parked > 0 => format!("{name} ({} parked)", it.parked),
             (true, 0) => name.clone(),
             (true, count) => format!("{name} (without {})", human::plural(count, "shard")),
         });
@@ -239,11 +234,14 @@ fn detail(entry: &WindowEntry) -> String {
     let window = entry.window.clone().unwrap_or_default();
     let mut text = format!("{}\n\n{}", facts(&window), shards(&window));
     let mut rows = Rows::new(&["SINK", "PUBLISHED", "MANIFEST"]);
-    for (name, Publication { manifest, summary, without, skipped, .. }) in &entry.sinks {
+    for (name, Publication { manifest, summary, without, skipped, parked, .. }) in &entry.sinks {
         let mut what =
             if skipped.is_empty() { summary.clone() } else { format!("skipped, as {skipped}") };
         for (shard, why) in without {
             _ = write!(what, "; without {shard}: {why}");
+        }
+        if *parked > 0 {
+            _ = write!(what, "; without {parked} parked, which its manifest names");
         }
         rows.row([name.clone(), what, manifest.clone()]);
     }
@@ -260,6 +258,7 @@ fn facts(window: &Window) -> String {
         (counts.upserts, "upserted"),
         (counts.deletes, "deleted"),
         (counts.gaps, "marks of gaps"),
+        (counts.letters, "copies of dead letters"),
         (counts.late, "late"),
     ];
     let kinds = kinds

@@ -11,6 +11,22 @@ pub struct Error {
     kind: ErrorKind,
     context: String,
     source: Option<Box<dyn StdError + Send + Sync>>,
+    refusals: Vec<Refusal>,
+}
+
+/// A change that a sink refuses for good.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// Its place in the log.
+    pub sequence: u64,
+    /// The name of its collection.
+    pub collection: String,
+    /// See [`key_hash`](crate::sinks::key_hash).
+    pub key_hash: [u8; 16],
+    /// About its size.
+    pub bytes: u64,
+    /// Never contains data from a row.
+    pub reason: String,
 }
 
 /// The crate's results.
@@ -25,7 +41,7 @@ pub enum ErrorKind {
     Unknown,
     /// This node no longer owns the shard. Stop; never retry.
     Fenced,
-    /// The other side refused this one record. Its sink needs an operator.
+    /// The other side refused single records: park those that it names, or stop the sink.
     Rejected,
     /// The source no longer has the data. Record a gap, then follow the export's policy.
     Gone,
@@ -42,7 +58,7 @@ pub enum Verdict {
     Retry,
     /// Reopen, ask the other side how far it is, and continue from there.
     Reopen,
-    /// As [`Verdict::Fail`], for a single record.
+    /// Park the records that it names; if there are none, as [`Verdict::Fail`].
     Park,
     /// Record the loss.
     Gap,
@@ -71,7 +87,7 @@ impl Error {
     /// An error without a cause. `context` is lower case, names the failed operation, and says how
     /// to fix it unless that is obvious.
     pub fn new(kind: ErrorKind, context: impl Into<String>) -> Self {
-        Self { kind, context: context.into(), source: None }
+        Self { kind, context: context.into(), source: None, refusals: Vec::new() }
     }
 
     /// Attaches the cause.
@@ -79,6 +95,19 @@ impl Error {
     pub fn because(mut self, cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.source = Some(cause.into());
         self
+    }
+
+    /// Names the changes that an error of kind `Rejected` is about, so that they can be parked. They
+    /// need not be all.
+    #[must_use]
+    pub fn refusing(self, refusals: Vec<Refusal>) -> Self {
+        Self { refusals, ..self }
+    }
+
+    /// See [`Error::refusing`].
+    #[must_use]
+    pub fn refusals(&self) -> &[Refusal] {
+        &self.refusals
     }
 
     /// Determines what the caller has to do.

@@ -8,6 +8,7 @@
 mod bson; // MongoDB's documents
 pub mod delivery; // from a shard's log to a sink
 pub mod error; // errors, by what to do about them
+pub mod expression; // conditions and values in CEL
 #[cfg(test)]
 #[path = "../../../tests/src/faketime.rs"]
 #[allow(dead_code, unreachable_pub, reason = "a file of the tests' crate too")]
@@ -23,6 +24,7 @@ pub mod sinks; // where changes go
 pub mod sources; // where changes come from
 #[cfg(test)]
 mod test_settings; // settings of test runs
+pub mod transform; // what an export leaves out, hides and reshapes
 
 #[doc(hidden)]
 pub use bson::read_bson;

@@ -112,6 +112,11 @@ impl Caller {
         })
     }
 
+    /// Whether the caller may do everything.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.check(Rule::Role(Role::Admin)).is_ok()
+    }
+
     /// Whether the caller may manage exports.
     pub(crate) fn is_operator(&self) -> bool {
         self.check(Rule::Role(Role::Operator)).is_ok()

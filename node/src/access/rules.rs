@@ -76,6 +76,25 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
             ("VerifyWindow", Rule::Role(Operator)),
         ],
     ),
+    (
+        "tidegate.v1.DeadLetters",
+        &[
+            ("ListLetters", Rule::Role(Viewer)),
+            ("ReadLetters", Rule::Feed),
+            ("ReplayLetters", Rule::Role(Operator)),
+            ("PurgeLetters", Rule::Role(Operator)),
+        ],
+    ),
+    (
+        "tidegate.v1.Subscriptions",
+        &[
+            ("ListSubscriptions", Rule::Role(Viewer)),
+            ("ResetSubscription", Rule::Role(Operator)),
+            ("DeleteSubscription", Rule::Role(Operator)),
+        ],
+    ),
+    // It uses secrets as `Plan` does. The service also checks for the export's feed.
+    ("tidegate.v1.Transforms", &[("TryTransforms", Rule::Role(Operator))]),
     ("tidegate.v1.Feed", &[("Subscribe", Rule::Feed)]),
     ("tidegate.v1.Exchange", &[("Fetch", Rule::Node)]),
     (

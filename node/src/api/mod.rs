@@ -3,4 +3,7 @@
 pub mod admin; // status and control, for operators
 pub(crate) mod catalog; // schemas and tables
 pub mod feed; // an export's changes, for subscribers
-pub(crate) mod windows;
+pub(crate) mod letters; // dead letters
+pub(crate) mod subscriptions; // durable subscriptions, for operators
+pub(crate) mod transforms; // trying transforms on rows
+pub(crate) mod windows; // windows

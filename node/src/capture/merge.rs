@@ -39,6 +39,8 @@ pub(crate) struct Owner {
     pub(crate) begins: Option<u32>,
     /// Delete the keys that the snapshot does not find.
     pub(crate) sweeps: bool,
+    /// The version of the export's transforms, for what a sweep appends.
+    pub(crate) transform: String,
 }
 
 /// The merge of one shard under one owner.
@@ -164,6 +166,11 @@ impl Merge {
         self.append(out, &delta, self.in_snapshot() && self.remembers_keys())
     }
 
+    /// Whether pages are to come, whose rows give way to changes of their keys.
+    pub(crate) fn awaits_pages(&self) -> bool {
+        self.in_snapshot() && self.remembers_keys()
+    }
+
     /// Whether to remember the keys that the stream brings while rows are read. A source without
     /// chunks uses the same marks itself.
     fn remembers_keys(&self) -> bool {
@@ -179,6 +186,19 @@ impl Merge {
     /// Adds to the next report until when the source keeps what follows.
     pub(crate) fn kept_until(&mut self, kept_until_ms: i64) {
         self.pending.push(self.last(), Added { kept_until_ms, ..Added::default() });
+    }
+
+    /// The rows to capture.
+    pub(crate) fn scope(&self) -> &Scope {
+        &self.owner.scope
+    }
+
+    /// Records the version of the transforms that all rows of the index have passed, unless it is empty.
+    pub(crate) fn indexed(&mut self, version: &str) -> Result<()> {
+        if version.is_empty() || version == self.progress().transform {
+            return Ok(());
+        }
+        self.advance(&Progress { transform: version.to_owned(), ..Progress::default() })
     }
 
     /// Ends the shard here: later changes belong to its children.
@@ -203,7 +223,8 @@ impl Merge {
     pub(crate) fn sweep(&mut self) -> Result<()> {
         let Some(sweep) = &self.sweep else { return Ok(()) };
         let round = self.progress().round;
-        let gone = sweep.next(&self.log, round, self.owner.sweeps, &self.owner.scope)?;
+        let mut gone = sweep.next(&self.log, round, self.owner.sweeps, &self.owner.scope)?;
+        gone.out.name_transform(&self.owner.transform);
         if !gone.out.is_empty() {
             self.append(&gone.out, &Progress::default(), false)?;
         }
@@ -259,10 +280,11 @@ impl Merge {
 
     /// Appends a page's rows, except those out of scope or whose key the stream has brought.
     fn take_page(&mut self, page: ReadPage) -> Result<()> {
-        let ReadPage { chunk, mut rows, page, memory: _memory } = page;
+        let ReadPage { chunk, mut rows, read: transformed, page, memory: _memory } = page;
         let mut failed = None;
-        let read = rows.len();
-        rows.retain(|row| match self.passes(row.collection, row.key) {
+        let (read, all) = (transformed.unwrap_or(rows.len()), Scope::default());
+        let scope = transformed.map_or(&self.owner.scope, |_| &all);
+        rows.retain(|row| match self.passes(scope, row.collection, row.key) {
             Ok(passes) => passes,
             Err(error) => {
                 failed = Some(error);
@@ -291,8 +313,8 @@ impl Merge {
         Ok(())
     }
 
-    fn passes(&self, collection: &str, key: &[u8]) -> Result<bool> {
-        Ok(covers(&self.owner.scope, collection, key)? && !self.log.is_touched(collection, key)?)
+    fn passes(&self, scope: &Scope, collection: &str, key: &[u8]) -> Result<bool> {
+        Ok(covers(scope, collection, key)? && !self.log.is_touched(collection, key)?)
     }
 
     /// Starts the sweep if `delta` completes the last chunk. Without a sweep, `delta` completes the

@@ -1,6 +1,7 @@
 //! Captures one shard: merges its stream and its snapshot into the spool.
 
 mod anchor;
+mod begin;
 mod ended;
 
 use std::sync::Arc;
@@ -12,24 +13,26 @@ use tidegate_connectors::kit::OwnedTask;
 use tidegate_connectors::memory::Account;
 use tidegate_connectors::schema::Schemas;
 use tidegate_connectors::sources::{ChangeStream, Loss, Read, Rows};
-use tidegate_proto::v1::{GapKind, Shard, ShardId, ShardSpec};
+use tidegate_proto::v1::{GapKind, ShardId, ShardSpec};
 use tidegate_proto::{BatchBuilder, Epoch, Sequence};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::anchor::anchor;
+use self::begin::begin;
 use crate::capture::cuts::{Cuts, READ_WAIT_MAX};
-use crate::capture::documents::Documents;
 use crate::capture::gaps::losses::Losses;
 use crate::capture::gaps::mark::mark;
 use crate::capture::gaps::position;
-use crate::capture::merge::{Merge, Owner, Pending};
+use crate::capture::letters::{LETTERS_WAIT_MAX, Letters};
+use crate::capture::merge::{Merge, Pending};
 use crate::capture::pace::Pace;
-use crate::capture::restart::{Restart, restart};
+use crate::capture::restart::restart;
 use crate::capture::snapshot::chunks::{ChunkLimits, Chunks};
 use crate::capture::snapshot::give_way::GiveWay;
 use crate::capture::snapshot::rounds;
+use crate::capture::transforms::Transforming;
 use crate::clock;
 use crate::copies::in_sync;
 use crate::log::checkpoint::Reporter;
@@ -71,20 +74,14 @@ pub(crate) async fn run(
     if let Some(keeps) = job.keeps(&spec) {
         log.keep_index(keeps)?;
     }
+    let transforming = Transforming::new(&job, Arc::clone(&log)).await?;
     let canceled = assignment.snapshot == SnapshotGoal::Canceled;
     let due = rounds::is_due(&log.tail().progress, &assignment) && !canceled;
     if due {
-        shard = rounds::begin(&context, &job, shard, &assignment).await?;
+        shard =
+            rounds::begin(&context, &job, shard, &assignment, transforming.moves_rows()).await?;
     }
-    let owner = Owner {
-        export: job.name.clone(),
-        epoch: assignment.epoch,
-        chunks: shard.chunks,
-        scope: shard.scope.clone().unwrap_or_default(),
-        begins: due.then_some(assignment.round),
-        sweeps: shard.sweeps,
-    };
-    let mut merge = begin(&context, &job, &shard, restarted, owner)?;
+    let mut merge = begin(&context, &job, &shard, restarted, due.then_some(assignment.round))?;
     if canceled {
         merge.cancel(assignment.round)?;
     }
@@ -104,6 +101,8 @@ pub(crate) async fn run(
     let (control, epoch) = (context.control.clone(), assignment.epoch);
     let mut reader = Reader {
         cuts: job.spec.window().map(|_| Cuts::new(control.clone(), id)),
+        letters: Letters::new(control.clone(), Arc::clone(&log), epoch, job.spec.retention.clone()),
+        transforming,
         losses: Losses::new(control, Arc::clone(&log), epoch, &job),
         context,
         memory,
@@ -122,22 +121,6 @@ pub(crate) async fn run(
         Err(error) if reader.gone => reader.skip_loss(&job, &spec, &error).await,
         outcome => outcome,
     }
-}
-
-fn begin(
-    context: &Context,
-    job: &Job,
-    shard: &Shard,
-    restarted: Restart,
-    owner: Owner,
-) -> Result<Merge> {
-    let recorded_ms = shard.captured.as_ref().map_or(0, |at| at.committed_ms);
-    let newest_ms = recorded_ms.max(restarted.unrecorded.committed_ms);
-    let mut merge = Merge::begin(restarted, owner, Arc::clone(&context.clock))?;
-    if job.spec.window().is_some() {
-        merge.keep_tally(newest_ms)?;
-    }
-    Ok(merge)
 }
 
 /// Reports batches as captured once they are safe.
@@ -165,6 +148,8 @@ struct Reader {
     /// Decides when the snapshot waits for the stream.
     give_way: GiveWay,
     losses: Losses,
+    letters: Letters,
+    transforming: Transforming,
     /// `None` without windows.
     cuts: Option<Cuts>,
     /// The snapshot is paused.
@@ -185,8 +170,8 @@ impl Reader {
 
     /// Opens the stream where the log ends.
     async fn open(&mut self, job: &Job, spec: &ShardSpec) -> Result<Box<dyn ChangeStream>> {
-        let captured = Arc::new(Documents(Arc::clone(&self.log)));
-        let position = &self.merge.progress().stream;
+        let captured = self.transforming.index(&self.merge.progress().transform);
+        let position = &job.transforms.unseal(&self.merge.progress().stream)?;
         let opened = job.source.stream_from(spec, position, captured).await;
         opened.map_err(|error| self.note_gone(error))
     }
@@ -206,7 +191,7 @@ impl Reader {
         let mut out = BatchBuilder::default();
         let gap = self.losses.record(&loss, String::new()).await?;
         mark(&mut out, std::slice::from_ref(&gap))?;
-        let read = Read { position: now.position, ..Read::default() };
+        let read = Read { position: self.transforming.seal(now.position), ..Read::default() };
         self.merge.take_stream(&out, read, vec![gap.number])?;
         // The next reader starts from what the cluster has recorded.
         self.finish(&mut self.log.safe()).await;
@@ -232,19 +217,19 @@ impl Reader {
             let busy = (chunks.is_some() && !self.give_way.waits())
                 || self.merge.pages_waiting() > 0
                 || self.is_sweeping();
-            let wait = if busy { BUSY } else { idle };
-            let read = tokio::select! {
-                read = self.take_stream(stream, &mut out, wait) => Some(read?),
+            let has_letters = self.letters.step(&mut self.merge)?;
+            let longest = if has_letters { LETTERS_WAIT_MAX } else { IDLE_MAX };
+            let wait = if busy { BUSY } else { idle.min(longest) };
+            let count = tokio::select! {
+                count = self.take_stream(stream, &mut out, wait) => count?,
                 // The next reader reads again what this call has taken.
-                _ = stop.changed() => None,
+                _ = stop.changed() => break,
             };
-            if read.is_none() {
-                break;
-            }
-            idle = if out.is_empty() { (idle * 2).min(IDLE_MAX) } else { IDLE };
+            idle = if count == 0 { (idle * 2).min(IDLE_MAX) } else { IDLE };
             if idle == IDLE_MAX {
                 // Frees the buffers, which are as large as the largest batch.
                 out = BatchBuilder::default();
+                self.transforming.rest();
             }
             if let Some(source) = &mut chunks
                 && !self.give_way.waits()
@@ -259,7 +244,7 @@ impl Reader {
             self.report_headroom(&mut headroom_due, stream);
             self.losses.record_repairs(stream.mends(), self.merge.last(), safe.now());
             tokio::select! {
-                () = self.pace.after(out.len()) => {}
+                () = self.pace.after(count) => {}
                 _ = stop.changed() => {}
             }
             // Otherwise a source at full speed would keep its thread from all other tasks.
@@ -325,16 +310,17 @@ impl Reader {
         }
     }
 
-    /// Reads the stream once, unless it has ended: then the shard only waits for its rows.
+    /// Reads the stream once, unless it has ended: then the shard only waits for its rows. Returns the
+    /// number of changes before transforms.
     async fn take_stream(
         &mut self,
         stream: &mut dyn ChangeStream,
         out: &mut BatchBuilder,
         mut wait: Duration,
-    ) -> Result<()> {
+    ) -> Result<usize> {
         if self.merge.progress().ended {
             tokio::time::sleep(wait).await;
-            return Ok(());
+            return Ok(0);
         }
         let most = self.pace.portion(out.len(), out.bytes(), self.context.limits.batch_bytes);
         let bytes = self.memory.room(BATCH_MIN.min(most as u64), most as u64);
@@ -343,10 +329,13 @@ impl Reader {
             cuts.listen(&self.merge, stream);
             wait = wait.min(READ_WAIT_MAX);
         }
-        let read = stream.read(out, usize::try_from(bytes).unwrap_or(most), wait).await;
+        let bytes = self.transforming.transforms.portion(usize::try_from(bytes).unwrap_or(most));
+        let read = stream.read(out, bytes, wait).await;
         let mut read = read.map_err(|error| self.note_gone(error))?;
         // It may be a slice of a larger message, which would stay in memory with it.
-        read.position = Bytes::copy_from_slice(&read.position);
+        read.position = self.transforming.seal(Bytes::copy_from_slice(&read.position));
+        let count = out.len();
+        self.transforming.stream(out, self.merge.awaits_pages()).await?;
         let _held = self.memory.hold(out.bytes() as u64);
         self.schemas.learn(out).await?;
         let mut gaps = Vec::new();
@@ -356,7 +345,8 @@ impl Reader {
         mark(out, &gaps)?;
         self.mark_cut(stream, false)?;
         self.merge.take_stream(out, read, gaps.iter().map(|gap| gap.number).collect())?;
-        self.mark_cut(stream, true)
+        self.merge.indexed(self.transforming.indexed())?;
+        self.mark_cut(stream, true).map(|()| count)
     }
 
     fn mark_cut(&mut self, stream: &mut dyn ChangeStream, is_appended: bool) -> Result<()> {
@@ -371,6 +361,9 @@ impl Reader {
             match tokio::time::timeout(Duration::ZERO, next).await {
                 Ok(Some(page)) => {
                     let mut page = page?;
+                    self.transforming
+                        .page(&mut page, self.merge.scope(), self.merge.progress().round == 0)
+                        .await?;
                     self.schemas.learn(&mut page.rows).await?;
                     self.merge.add_page(page);
                 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
-use tidegate_connectors::kit::explain;
+use tidegate_connectors::kit::{blocking, explain};
 use tidegate_connectors::schema::Contract;
 use tidegate_connectors::sinks::SinkSpec;
+use tidegate_connectors::transform::Transforms;
 
+use crate::config::letters::{self, DeadLettersConfig};
 use crate::config::window::WindowConfig;
 
 /// Sinks of an export.
@@ -51,6 +53,10 @@ pub struct ExportSpec {
     #[serde(default)]
     schema: Contract,
     window: Option<WindowConfig>,
+    #[serde(default, rename = "transform")]
+    transforms: Vec<toml::Table>,
+    #[serde(default)]
+    pub(crate) dead_letters: DeadLettersConfig,
 }
 
 /// How the rows that are already in the source are read.
@@ -194,6 +200,7 @@ impl ExportSpec {
             return Err(refuse("[retention] behind-bytes must be 1048576 or more"));
         }
         spec.schema.validate()?;
+        spec.dead_letters.check().map_err(|why| refuse(&why))?;
         spec.source_kind()?;
         let sinks = spec.sinks()?;
         if sinks.len() > SINKS_MAX {
@@ -227,6 +234,30 @@ impl ExportSpec {
         self.window
     }
 
+    /// Whether it has `[[transform]]` tables.
+    pub(crate) fn has_transforms(&self) -> bool {
+        !self.transforms.is_empty()
+    }
+
+    /// Checks its `[[transform]]` tables, and resolves their secret.
+    pub(crate) async fn transforms(&self) -> Result<Transforms> {
+        let tables = self.transforms.clone();
+        if tables.is_empty() {
+            Ok(Transforms::default())
+        } else {
+            blocking("the parser", move || Transforms::open(&tables)).await
+        }
+    }
+
+    /// Whether the sink with this name parks what it refuses; `None` if its table does not say.
+    pub(crate) fn parks(&self, sink: &str) -> Option<bool> {
+        let table = self
+            .sinks
+            .iter()
+            .find(|it| string_at(it, "name").or(string_at(it, "kind")) == Some(sink))?;
+        letters::parks(table).ok()?
+    }
+
     /// The source's `kind`.
     pub fn source_kind(&self) -> Result<&str> {
         string_at(&self.source, "kind")
@@ -253,6 +284,8 @@ fn sink_of(mut table: toml::Table) -> Result<SinkSpec> {
     let name = string_at(&table, "name").unwrap_or(&kind).to_owned();
     table.remove("kind");
     table.remove("name");
+    letters::parks(&table).map_err(|why| refuse(&why))?;
+    table.remove("on-refused");
     Ok(SinkSpec { name, kind, table })
 }
 
@@ -260,7 +293,7 @@ fn string_at<'a>(table: &'a toml::Table, key: &str) -> Option<&'a str> {
     table.get(key).and_then(toml::Value::as_str)
 }
 
-fn check_name(what: &str, name: &str) -> Result<()> {
+pub(crate) fn check_name(what: &str, name: &str) -> Result<()> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(plain) {
         return Err(refuse(&format!(

@@ -2,7 +2,7 @@
 
 /// Table, setting, and the first level that knows it: a node below that level would refuse
 /// the whole file. See `tidegate_raft_store::LEVEL`.
-const SINCE: [(&str, &str, u32); 13] = [
+const SINCE: [(&str, &str, u32); 14] = [
     ("sink", "documents", 4),
     ("source", "streams-endpoint", 4),
     ("retention", "behind-bytes", 4),
@@ -16,6 +16,7 @@ const SINCE: [(&str, &str, u32); 13] = [
     ("sink", "details", 5),
     ("sink", "registry", 6),
     ("sink", "windows-topic", 7),
+    ("sink", "on-refused", 8),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
 const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [
@@ -27,7 +28,8 @@ const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [
     ("sink", "delta", "kind", 6),
 ];
 /// The same for whole tables.
-const SINCE_OF_TABLE: [(&str, u32); 2] = [("schema", 6), ("window", 7)];
+const SINCE_OF_TABLE: [(&str, u32); 4] =
+    [("schema", 6), ("window", 7), ("transform", 8), ("dead-letters", 8)];
 
 /// The lowest level whose nodes can read this export file; 0 if all can.
 #[must_use]
@@ -47,7 +49,9 @@ pub fn level(text: &str) -> u32 {
     let some = SINCE_OF_KIND.iter();
     let some = some.filter(|(table, kind, setting, _)| uses(table, Some(kind), setting));
     let tables = SINCE_OF_TABLE.iter().filter(|(table, _)| file.contains_key(*table));
-    let all = all.chain(tables.map(|(_, level)| *level));
+    let on_break = file.get("schema").and_then(|it| it.get("on-break")?.as_str());
+    let all =
+        all.chain(tables.map(|(_, level)| *level)).chain((on_break == Some("park")).then_some(8));
     all.chain(some.map(|(_, _, _, level)| *level)).max().unwrap_or(0)
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod address;
 mod export;
 mod identity;
 mod issuer;
+mod letters; // what a sink refuses
 mod level;
 mod limits;
 mod memory;
@@ -11,9 +12,11 @@ pub(crate) mod node;
 mod window;
 
 pub use crate::old_paths::of_config::*;
+pub(crate) use export::check_name;
 pub use export::{ExportSpec, OnGap, RetentionConfig, SnapshotConfig, SnapshotMode};
 pub use identity::invitation;
 pub use issuer::IssuerConfig;
+pub(crate) use letters::DeadLettersConfig;
 pub use level::level;
 pub use limits::Limits;
 pub use node::{ClusterConfig, NodeConfig, NodeFlags};

@@ -2,6 +2,7 @@
 
 pub(crate) mod failed_sink; // a failed sink that needs an operator
 mod gate; // how far a writer may commit if there are windows
+mod ledger; // a sink's dead letters in the cluster's state
 pub(crate) mod rejoin; // a sink that has less than was recorded, or lacks changes
 pub(crate) mod retry; // when and where a failed batch is tried again
 mod set_aside; // a sink that holds back too much

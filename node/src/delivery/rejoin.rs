@@ -34,7 +34,10 @@ impl Rejoin<'_> {
     pub(crate) async fn resume(&self) -> Error {
         let has = self.has();
         tracing::warn!(%has, "the sink has less than was delivered: continuing from there");
-        self.writer_ends(self.record(false).await)
+        // Letters that it had got by a replay may have been parked before what it has now.
+        let lacks_letters =
+            has.0 > 0 && self.shard.replayed.get(self.sink).is_some_and(|at| *at > has.0);
+        self.writer_ends(self.record(lacks_letters).await)
     }
 
     /// The changes after what the sink has are no longer spooled. It continues after what is

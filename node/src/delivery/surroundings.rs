@@ -18,7 +18,7 @@ pub(super) fn surroundings(
     let watch = Arc::new(Watch { control: control.clone(), id, sink: sink.to_owned() });
     let ancestors = control.read(|state| ancestors(state, id));
     let windows = has_windows.then(|| Arc::clone(&watch) as _);
-    Surroundings { ancestors, snapshot: Some(watch), windows }
+    Surroundings { ancestors, snapshot: Some(watch), windows, parks: false }
 }
 
 fn ancestors(state: &State, id: ShardId) -> Vec<String> {

@@ -5,18 +5,19 @@ use std::future::{pending, ready};
 use std::sync::Arc;
 
 use tidegate_connectors::delivery::stage::Stages;
-use tidegate_connectors::delivery::{self, Added, Delivered, Delivery};
-use tidegate_connectors::error::{Error, ErrorKind, Result};
+use tidegate_connectors::delivery::{self, Added, Delivered, Delivery, Parking};
+use tidegate_connectors::error::{Error, ErrorKind, Refusal, Result};
 use tidegate_connectors::memory::Account;
-use tidegate_connectors::sinks::{self, Opened, SinkConfig, SinkShard};
+use tidegate_connectors::sinks::{self, Opened, SinkConfig, SinkShard, Surroundings};
 use tidegate_proto::v1::ShardId;
-use tidegate_proto::{Epoch, Frame, Sequence};
+use tidegate_proto::{Frame, Sequence};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock;
 use crate::cluster::folder::strangers;
 use crate::delivery::gate::GateWatch;
+use crate::delivery::ledger::ClusterLedger;
 use crate::delivery::rejoin::Rejoin;
 use crate::delivery::sink_watch::{SLOW, SinkWatch};
 use crate::delivery::start::{Aim, open_fetch, start};
@@ -37,37 +38,72 @@ pub(crate) async fn run(
     mut stop: watch::Receiver<bool>,
 ) -> Result<()> {
     let job = context.exports.job(id.export_id).await?;
-    let config = job.sink(&name)?;
-    let (epoch, has_windows) = (assignment.epoch, job.spec.window().is_some());
-    let target = target(&context, id, &name, &job, epoch)?;
-    let watch = SinkWatch { context: context.clone(), id, epoch, sink: name.clone() };
-    let Opened { sink, committed } = open(&config, &target, &watch, has_windows).await?;
+    let watch = SinkWatch { context, id, epoch: assignment.epoch, sink: name };
+    while let Some((mut writer, fetch)) = begin(&watch, &job, assignment.tells, &mut stop).await? {
+        let gate =
+            GateWatch::new(&watch.context.control, id, &watch.sink, job.spec.window().is_some());
+        match writer.deliver(fetch, gate, &mut stop).await {
+            Err(error) if parks(&watch, &job) && !error.refusals().is_empty() => {
+                writer.park(error.refusals()).await?;
+            }
+            done => return done,
+        }
+        if *stop.borrow() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the sink parks what it refuses.
+fn parks(watch: &SinkWatch, job: &Job) -> bool {
+    let by_default = || {
+        watch
+            .context
+            .control
+            .read(|state| state.export(watch.id.export_id).is_some_and(|it| it.parks))
+    };
+    job.spec.parks(&watch.sink).unwrap_or_else(by_default)
+}
+
+/// Opens the sink, and the log after what that has. `None` if it is stopped first; a writer that only
+/// `tells` what its sink has waits for that.
+async fn begin(
+    watch: &SinkWatch,
+    job: &Job,
+    tells: bool,
+    stop: &mut watch::Receiver<bool>,
+) -> Result<Option<(Writer, Box<dyn Fetch>)>> {
+    let SinkWatch { context, id, epoch, sink: name } = watch;
+    let (id, epoch, config) = (*id, *epoch, job.sink(name)?);
+    let replays = context.control.read(|state| under(state, id, epoch))?.replays;
+    let Opened { sink, committed } = open(&config, watch, job).await?;
     // What the previous writer reported applies to the target that it wrote to.
     if let Err(error) = context.checkpointer.flush().await {
         tracing::debug!(error = %error, "earlier deliveries are not reported yet");
     }
     let shard = context.control.read(|state| under(state, id, epoch))?;
     let committed = committed.as_ref();
-    let rejoin = Rejoin { context: &context, job: &job, shard: &shard, sink: &name, committed };
+    let rejoin = Rejoin { context, job, shard: &shard, sink: name, committed };
     if sinks::remembers(&config) && rejoin.has_less() {
         return Err(rejoin.resume().await);
     }
-    let recorded = shard.delivered.get(&name).cloned().unwrap_or_default();
+    let recorded = shard.delivered.get(name).cloned().unwrap_or_default();
     let start = start(&shard, &recorded, committed);
     let reporter = context.checkpointer.reporter(id, epoch);
     // A reader that has lost its spool waits for this.
-    reporter.delivered(&name, start.sequence, start.report);
-    if assignment.tells {
+    reporter.delivered(name, start.sequence, start.report);
+    if tells {
         // Also ends when the sender is dropped.
-        stopped(&mut stop).await;
-        return Ok(());
+        stopped(stop).await;
+        return Ok(None);
     }
     let mut aim = Aim::new(epoch, start.sequence);
     let after = context.control.read(|state| aim.begin(state.gaps_of(id)));
     tracing::info!(after = %after, "delivering");
     let fetch = tokio::select! {
-        fetch = open_fetch(&context, id, aim) => fetch,
-        () = stopped(&mut stop) => return Ok(()),
+        fetch = open_fetch(context, id, aim) => fetch,
+        () = stopped(stop) => return Ok(None),
     };
     let fetch = match fetch {
         Err(error) if error.kind() == ErrorKind::Gone => return Err(rejoin.fill().await),
@@ -83,30 +119,35 @@ pub(crate) async fn run(
         lacks: rejoin.skipped_changes(),
     };
     let memory = context.spool.memory().sinks.account();
-    let delivery = Delivery::new(sink, Stages::default(), begin, memory.clone());
-    let mut writer = Writer {
-        delivery: delivery.with_schemas(Arc::clone(&job.schemas)),
-        frames: VecDeque::new(),
-        memory,
-        watch,
-        name: name.clone(),
+    let delivery =
+        delivery(watch, job, Delivery::new(sink, Stages::default(), begin, memory.clone()));
+    let (watch, export, frames) = (watch.clone(), job.name.clone(), VecDeque::new());
+    Ok(Some((
+        Writer { delivery, frames, memory, watch, export, reporter, probed: false, replays },
+        fetch,
+    )))
+}
+
+/// Adds what the export's file says to a `plain` delivery.
+fn delivery(watch: &SinkWatch, job: &Job, plain: Delivery) -> Delivery {
+    let ledger = ClusterLedger {
+        writer: watch.clone(),
         export: job.name.clone(),
-        reporter,
-        probed: false,
+        limits: job.spec.dead_letters,
     };
-    writer.deliver(fetch, GateWatch::new(&context.control, id, &name, has_windows), &mut stop).await
+    let parking = Parking::new(Arc::new(ledger), &watch.sink, Arc::clone(&job.transforms));
+    plain.with_schemas(Arc::clone(&job.schemas)).with_parking(parking)
 }
 
 /// A sink that has nothing in a folder may only be on a node that has another folder there, such as
 /// one that joined later. It would begin a second copy of the data.
-async fn open(
-    config: &SinkConfig,
-    target: &SinkShard,
-    watch: &SinkWatch,
-    has_windows: bool,
-) -> Result<Opened> {
+async fn open(config: &SinkConfig, watch: &SinkWatch, job: &Job) -> Result<Opened> {
+    let (target, has_windows) = (&target(watch, job)?, job.spec.window().is_some());
     let (settings, control) = (config.settings(), &watch.context.control);
-    let around = surroundings(control, watch.id, &watch.sink, has_windows);
+    let around = Surroundings {
+        parks: parks(watch, job),
+        ..surroundings(control, watch.id, &watch.sink, has_windows)
+    };
     let opened = watch.wait_for(settings.open_in(target, around)).await?;
     let folder = if has_windows { settings.folder_of_windows() } else { settings.shared_folder() };
     if let Some(folder) = folder.filter(|_| opened.committed.is_none())
@@ -118,13 +159,8 @@ async fn open(
 }
 
 /// What the sink must know about its writer.
-fn target(
-    context: &Context,
-    id: ShardId,
-    sink: &str,
-    job: &Job,
-    epoch: Epoch,
-) -> Result<SinkShard> {
+fn target(watch: &SinkWatch, job: &Job) -> Result<SinkShard> {
+    let (SinkWatch { context, sink, .. }, id, epoch) = (watch, watch.id, watch.epoch);
     let shard = context.control.read(|state| under(state, id, epoch))?;
     Ok(SinkShard {
         export: job.name.clone(),
@@ -142,14 +178,27 @@ struct Writer {
     /// For what the delivery keeps in memory.
     memory: Account,
     watch: SinkWatch,
-    name: String,
     export: String,
     reporter: Reporter,
     /// The sink was probed since its last commit.
     probed: bool,
+    /// The shard's `replays` before the sink was opened.
+    replays: u64,
 }
 
 impl Writer {
+    /// A sink that was opened before a replay was asked for may not know that its target was mended. So
+    /// it is only opened again.
+    async fn park(&mut self, refusals: &[Refusal]) -> Result<()> {
+        let SinkWatch { context, id, epoch, .. } = &self.watch;
+        let is_outdated =
+            context.control.read(|state| under(state, *id, *epoch))?.replays != self.replays;
+        if is_outdated && refusals.iter().any(|it| self.delivery.is_replay(it.sequence)) {
+            return Ok(());
+        }
+        self.delivery.park(refusals).await
+    }
+
     async fn deliver(
         &mut self,
         mut fetch: Box<dyn Fetch>,
@@ -196,7 +245,7 @@ impl Writer {
         }
     }
 
-    /// If the export's contract pauses at `frame`, everything before it is still delivered.
+    /// If the export's contract pauses at `frame`, or too much is parked, everything before it is still delivered.
     async fn take(&mut self, frame: &Frame) -> Result<()> {
         let taken = self.delivery.take(frame).await;
         if taken.as_ref().is_err_and(|error| error.kind() == ErrorKind::Rejected) {
@@ -237,8 +286,8 @@ impl Writer {
         let now_ms = clock::now_ms();
         let captured_ms = if added.captured_ms == 0 { now_ms } else { added.captured_ms };
         let lag_ms = now_ms.saturating_sub(captured_ms);
-        telemetry::delivered(&self.export, &self.name, added.records, added.bytes, lag_ms);
-        self.reporter.delivered(&self.name, upto, added);
+        telemetry::delivered(&self.export, &self.watch.sink, added.records, added.bytes, lag_ms);
+        self.reporter.delivered(&self.watch.sink, upto, added);
         Ok(())
     }
 }

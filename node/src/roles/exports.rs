@@ -8,6 +8,7 @@ use tidegate_connectors::schema::Schemas;
 use tidegate_connectors::sinks;
 use tidegate_connectors::sinks::SinkConfig;
 use tidegate_connectors::sources::{self, Rows, Source, SourceConfig};
+use tidegate_connectors::transform::Transforms;
 use tidegate_proto::v1::ShardSpec;
 
 use crate::cluster::Control;
@@ -27,6 +28,7 @@ pub struct Job {
     pub sinks: HashMap<String, SinkConfig>,
     /// Shared by its readers and writers on this node.
     pub(crate) schemas: Arc<Schemas>,
+    pub(crate) transforms: Arc<Transforms>,
     /// For how far its sinks are; `None` without a cluster.
     pub(crate) control: Option<Control>,
 }
@@ -118,5 +120,6 @@ async fn read(name: String, text: &str, control: &Control, export_id: u64) -> Re
     }
     let registry = Arc::new(ClusterRegistry { control: control.clone(), export_id });
     let schemas = Arc::new(Schemas::new(spec.contract().clone(), registry));
-    Ok(Job { name, spec, source, sinks, schemas, control: Some(control.clone()) })
+    let transforms = Arc::new(spec.transforms().await?);
+    Ok(Job { name, spec, source, sinks, schemas, transforms, control: Some(control.clone()) })
 }

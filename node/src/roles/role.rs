@@ -140,7 +140,7 @@ pub(crate) fn wanted(state: &State, node: NodeId) -> BTreeMap<Role, Assignment> 
     wanted
 }
 
-/// Whether the sink has everything from the shard's parents: a key's changes must arrive in order.
+/// Whether the sink has everything from the shard's parents, dead letters too: a key's changes must arrive in order.
 fn parents_delivered(state: &State, shard: &Shard, sink: &str) -> bool {
     let spec = shard.spec.as_ref();
     spec.into_iter().flat_map(|spec| &spec.parents).all(|parent| {
@@ -149,6 +149,7 @@ fn parents_delivered(state: &State, shard: &Shard, sink: &str) -> bool {
         state.shards_of(export).find(named).is_none_or(|parent| {
             let delivered = parent.delivered.get(sink).map_or(0, |at| at.sequence);
             parent.captured.as_ref().is_none_or(|at| delivered >= at.sequence)
+                && state.letters_of(parent.id.unwrap_or_default()).all(|it| it.sink != sink)
         })
     })
 }

@@ -131,6 +131,13 @@ fn next_step(state: &State, export_id: u64, sink: &str) -> Option<Step> {
 fn judge(state: &State, export_id: u64, sink: &str, window: &Window) -> Option<Step> {
     let (mut due, mut is_behind) = (Due::default(), false);
     for (shard, range) in state.shards_of(export_id).zip(&window.shards) {
+        let letters = state.letters_of(shard.id.unwrap_or_default());
+        let mut parked: Vec<_> = letters
+            .filter(|it| it.sink == sink && it.sequence <= range.upto)
+            .map(|it| it.sequence)
+            .collect();
+        parked.sort_unstable();
+        due.parked.extend((!parked.is_empty()).then(|| (range.name.clone(), parked)));
         match state.standing(shard, sink, window) {
             Standing::Missed(why) => return Some(Step::Skip(window.number, why)),
             Standing::Behind => is_behind = true,

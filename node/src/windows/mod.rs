@@ -86,6 +86,7 @@ fn publication(publisher: &dyn Publisher, manifest: &Manifest) -> Publication {
         hash: manifest.hash().to_owned(),
         summary: manifest.summary().to_owned(),
         without: manifest.without().clone(),
+        parked: manifest.parked().values().map(|it| it.len() as u64).sum(),
         ..Publication::default()
     }
 }

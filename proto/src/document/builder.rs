@@ -81,6 +81,13 @@ impl Builder {
         self.scalar(name, |writer| writer.plain(value))
     }
 
+    /// Adds a scalar of a document in canonical form: [`Member::bytes`](super::Member::bytes).
+    pub fn encoded_scalar(&mut self, name: &str, bytes: &[u8]) {
+        let start = self.scalars.out.len();
+        self.scalars.out.extend_from_slice(bytes);
+        self.add(name, Kind::Scalar(start..self.scalars.out.len()));
+    }
+
     /// Adds any value.
     pub fn value(&mut self, name: &str, value: &Value) -> Result<(), DocumentError> {
         if let Value::Array(members) = value {

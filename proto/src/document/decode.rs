@@ -2,18 +2,15 @@
 
 use super::dictionary::Dictionary;
 use super::reader::{Members, Node, Reader};
-use super::{DocumentError, Value};
+use super::{DocumentError, Part, Value};
 
 /// Decodes and checks a document. Fields are sorted by name, and numbers are in canonical form;
 /// a `float` becomes a double.
 pub fn decode(dictionary: &[u8], value: &[u8]) -> Result<Value, DocumentError> {
-    let (mut reader, node) = Reader::open(Dictionary::parse(dictionary)?, value)?;
-    let document = build(&mut reader, node)?;
-    reader.finish()?;
-    Ok(document)
+    Part::new(Dictionary::parse(dictionary)?, value).decode()
 }
 
-fn build<'a>(reader: &mut Reader<'a>, node: Node<'a>) -> Result<Value, DocumentError> {
+pub(super) fn build<'a>(reader: &mut Reader<'a>, node: Node<'a>) -> Result<Value, DocumentError> {
     Ok(match node {
         Node::Null => Value::Null,
         Node::Bool(truth) => Value::Bool(truth),

@@ -1,8 +1,9 @@
 //! A part of a document, read without decoding the rest.
 
+use super::decode::build;
 use super::dictionary::Dictionary;
 use super::reader::{Node, Reader};
-use super::{DocumentError, json};
+use super::{DocumentError, Value, json};
 
 /// A document or a value within it: its bytes, and the dictionary that they refer to. Cheap to
 /// copy; decodes only what is requested.
@@ -36,6 +37,19 @@ impl<'a> Part<'a> {
     #[must_use]
     pub fn inner(self, bytes: &'a [u8]) -> Self {
         Self { bytes, ..self }
+    }
+
+    /// Its encoding, which refers to the document's dictionary.
+    #[must_use]
+    pub fn bytes(self) -> &'a [u8] {
+        self.bytes
+    }
+
+    /// Decodes all of it; see [`decode`](super::decode).
+    pub fn decode(self) -> Result<Value, DocumentError> {
+        let (mut reader, node) = self.open()?;
+        let value = build(&mut reader, node)?;
+        reader.finish().map(|()| value)
     }
 
     /// The value, with a reader for its members.

@@ -49,6 +49,7 @@ impl State {
         for report in captured.chain(delivered) {
             match self.take(at, &report) {
                 Ok(()) => {
+                    self.settle_letters(report.shard, report.sink.as_deref());
                     self.take_back(report.shard, report.sink.as_deref());
                     exports.extend(report.sink.is_none().then_some(report.shard.export_id));
                 }

@@ -9,7 +9,7 @@ use tidegate_proto::v1::{
 
 use super::outcome::{Verdict, conflict, done, invalid};
 use super::shards::{all_of, no_export};
-use super::snapshots::{has_rows_to_come, progress};
+use super::snapshots::progress;
 use super::{At, State};
 use crate::keys::Row;
 
@@ -196,7 +196,7 @@ fn mark(shard: &Shard, cut: u64) -> Option<&CutMark> {
 
 /// Whether it will capture nothing more.
 fn is_finished(shard: &Shard) -> bool {
-    progress(shard).is_some_and(|it| it.ended) && !has_rows_to_come(shard)
+    progress(shard).is_some_and(|it| it.ended) && !shard.has_rows_to_come()
 }
 
 /// The first window has all rows. A key's changes must be cut in its parent or in a child, not both.
@@ -205,7 +205,7 @@ fn delays_cuts(shard: &Shard) -> Option<String> {
         return None;
     } else if shard.anchor.is_none() {
         "has not begun"
-    } else if shard.round == 0 && has_rows_to_come(shard) {
+    } else if shard.round == 0 && shard.has_rows_to_come() {
         "is in its first snapshot"
     } else if shard.splitting && !is_finished(shard) {
         "is being split"

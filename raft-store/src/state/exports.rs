@@ -62,12 +62,14 @@ impl State {
         Ok(done())
     }
 
-    /// Deletes its shards, their gaps, its schemas and its windows as well.
+    /// Deletes everything else that the state has of it as well.
     pub(super) fn delete_export(&mut self, command: &ExportDelete) -> Verdict {
         let export = self.export_named(&command.name).ok_or_else(|| no_export(&command.name))?;
         let id = export.id;
         self.exports.remove(&id);
         self.touch(Row::Export(id));
+        self.delete_letters(id, |_| true);
+        self.delete_subscriptions(id);
         self.delete_shards(id);
         self.delete_schemas(id);
         self.forget_windows(id, u64::MAX, &BTreeSet::new());
@@ -86,6 +88,7 @@ impl State {
             .collect();
         if !gone.is_empty() {
             self.remove_sinks(export.id, &gone);
+            self.delete_letters(export.id, |letter| gone.contains(&letter.sink));
         }
     }
 }
@@ -119,6 +122,8 @@ fn new_export(at: At, command: ExportPut) -> Export {
         rate: None,
         snapshot_paused: false,
         windowing: None,
+        parks: command.parks,
+        letters: 0,
     }
 }
 

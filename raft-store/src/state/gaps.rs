@@ -6,7 +6,7 @@ use tidegate_proto::v1::{
 
 use super::outcome::{Verdict, conflict, created, done, exists, invalid, not_found};
 use super::shards::no_shard;
-use super::snapshots::{has_ended, has_rows_to_come, request, request_snapshot};
+use super::snapshots::{has_ended, request, request_snapshot};
 use super::{At, State};
 use crate::keys::Row;
 
@@ -104,6 +104,9 @@ impl State {
     /// Adds a gap under the number it has, and returns that.
     pub(super) fn add_gap(&mut self, gap: Gap) -> Outcome {
         let (id, number) = (gap.shard.unwrap_or_default(), gap.number);
+        if gap.kind() == GapKind::SpoolLost {
+            self.reopen_letters(id, None);
+        }
         self.gaps.insert((id, number), gap);
         self.touch(Row::Shard(id));
         self.touch(Row::Gap(id, number));
@@ -165,7 +168,7 @@ impl State {
 
     /// Has the collection of the oldest queued gap read again, for all that are queued for it.
     fn read_queued(&mut self, id: ShardId) {
-        let Some(shard) = self.shards.get_mut(&id).filter(|it| !has_rows_to_come(it)) else {
+        let Some(shard) = self.shards.get_mut(&id).filter(|it| !it.has_rows_to_come()) else {
             return;
         };
         let gaps = self.gaps.range_mut((id, 0)..=(id, u64::MAX)).map(|(_, gap)| gap);
@@ -211,7 +214,7 @@ impl State {
 /// is queued if one is under way.
 fn read_again(shard: &mut Shard, gap: &mut Gap) {
     let collection = Some(gap.collection.clone()).filter(|name| !name.is_empty());
-    gap.queued = collection.is_some() && has_rows_to_come(shard);
+    gap.queued = collection.is_some() && shard.has_rows_to_come();
     if !gap.queued {
         gap.round =
             request(shard, collection.map(|it| Scope { collection: it, ..Scope::default() }));
@@ -224,7 +227,7 @@ fn has_position(shard: &Shard) -> Result<(), Outcome> {
     if shard.anchor.is_none() {
         return Err(conflict(format!("shard {id} has not started, and has no position yet")));
     }
-    if has_rows_to_come(shard) {
+    if shard.has_rows_to_come() {
         return Err(conflict(format!(
             "a snapshot of shard {id} still has rows to come, which are merged with its stream; \
              wait until it is complete, or cancel it"

@@ -16,7 +16,7 @@ use super::outcome::{Verdict, conflict, done, invalid};
 use crate::keys::Row;
 
 /// The highest level this build knows.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = 8;
 
 /// The level at which the audit trail began.
 pub(super) const AUDIT: u32 = 5;
@@ -58,7 +58,15 @@ pub(super) fn needed(kind: &Kind) -> u32 {
         Kind::WindowCut(_) | Kind::WindowPassed(_) | Kind::PublishFailed(_) | Kind::LeaveOut(_) => {
             7
         }
-        Kind::ExportPut(put) => put.level,
+        Kind::LettersParked(_)
+        | Kind::LettersMoved(_)
+        | Kind::LettersReplay(_)
+        | Kind::LettersPurge(_)
+        | Kind::SubscriptionJoin(_)
+        | Kind::SubscriptionReport(_)
+        | Kind::SubscriptionReset(_)
+        | Kind::SubscriptionDelete(_) => 8,
+        Kind::ExportPut(put) => put.level.max(u32::from(put.parks) * 8),
         // From then on, no node goes back.
         Kind::FinishUpgrade(finish) => finish.level.max(4),
         Kind::SinkFailed(_) | Kind::SinkRejoin(_) | Kind::SinkSetAside(_) => 4,

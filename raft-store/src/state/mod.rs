@@ -12,6 +12,7 @@ mod copies;
 mod cuts;
 mod exports;
 mod gaps;
+mod letters;
 mod level;
 mod nodes;
 mod outcome;
@@ -20,14 +21,15 @@ mod schemas;
 mod shards;
 mod sinks;
 mod snapshots;
+mod subscriptions;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_proto::v1::command::Kind;
 use tidegate_proto::v1::{
-    AuditEntry, Cluster, Command, Export, Gap, Grant, ManyOutcomes, Node, Outcome, Schema, Shard,
-    ShardId, WindowEntry,
+    AuditEntry, Cluster, Command, DeadLetter, Export, Gap, Grant, ManyOutcomes, Node, Outcome,
+    Schema, Shard, ShardId, Subscription, WindowEntry,
 };
 
 pub use self::level::LEVEL;
@@ -49,6 +51,9 @@ pub struct State {
     schemas: BTreeMap<(u64, u64), Schema>,
     /// By export and number.
     windows: BTreeMap<(u64, u64), WindowEntry>,
+    letters: BTreeMap<(ShardId, u64), DeadLetter>,
+    /// By export and id.
+    subscriptions: BTreeMap<(u64, u64), Subscription>,
     /// Rows that differ from those on disk.
     dirty: BTreeSet<Row>,
     /// More than checkpoints changed since this was last reset.
@@ -78,6 +83,9 @@ pub fn gathers(kind: &Kind) -> bool {
             | Kind::SchemaSeen(_)
             | Kind::WindowCut(_)
             | Kind::WindowPassed(_)
+            | Kind::LettersParked(_)
+            | Kind::LettersMoved(_)
+            | Kind::SubscriptionReport(_)
     )
 }
 
@@ -169,6 +177,14 @@ impl State {
             Kind::WindowPassed(command) => self.pass_window(at, command),
             Kind::PublishFailed(command) => self.fail_publishing(command),
             Kind::LeaveOut(command) => self.leave_out(at, &command),
+            Kind::LettersParked(command) => self.park(at, &command),
+            Kind::LettersMoved(command) => self.move_letters(&command),
+            Kind::LettersReplay(command) => self.replay_letters(&command),
+            Kind::LettersPurge(command) => self.purge_letters(&command),
+            Kind::SubscriptionJoin(command) => self.join_subscription(at, command),
+            Kind::SubscriptionReport(command) => self.take_report(at, command),
+            Kind::SubscriptionReset(command) => self.reset_subscription(&command),
+            Kind::SubscriptionDelete(command) => self.delete_subscription(&command),
             Kind::Many(_) | Kind::Audited(_) => Err(outcome::invalid("commands are not nested")),
         }
     }

@@ -71,6 +71,7 @@ impl State {
         self.touch(Row::Node(command.node));
         if another {
             self.forget_run(command.node, command.torn);
+            self.remove_members(command.node);
         }
         Ok(done())
     }
@@ -88,6 +89,7 @@ impl State {
         }
         node.set_state(NodeState::Down);
         node.since_ms = at.ms;
+        self.remove_members(command.node);
         self.touch(Row::Node(command.node));
         Ok(done())
     }
@@ -128,6 +130,7 @@ impl State {
             )));
         }
         self.nodes.remove(&id);
+        self.remove_members(id);
         self.touch(Row::Node(id));
         self.note_encryption();
         Ok(done())

@@ -35,9 +35,14 @@ impl State {
         let schemas = self.schemas.keys().map(|(export, number)| Row::Schema(*export, *number));
         let all = cluster.chain(nodes).chain(exports).chain(shards).chain(gaps).chain(grants);
         let windows = self.windows.keys().map(|(export, number)| Row::Window(*export, *number));
+        let letters = self.letters.keys().map(|(shard, number)| Row::Letter(*shard, *number));
+        let subscriptions =
+            self.subscriptions.keys().map(|(export, id)| Row::Subscription(*export, *id));
         all.chain(audit)
             .chain(schemas)
             .chain(windows)
+            .chain(letters)
+            .chain(subscriptions)
             .filter_map(|row| self.encode(row).map(|body| (row, body)))
     }
 
@@ -54,6 +59,10 @@ impl State {
             Row::Export(id) => self.exports.get(&id).map(Message::encode_to_vec),
             Row::Shard(id) => self.shards.get(&id).map(Message::encode_to_vec),
             Row::Gap(id, number) => self.gaps.get(&(id, number)).map(Message::encode_to_vec),
+            Row::Letter(id, number) => self.letters.get(&(id, number)).map(Message::encode_to_vec),
+            Row::Subscription(export, id) => {
+                self.subscriptions.get(&(export, id)).map(Message::encode_to_vec)
+            }
             Row::Grant(id) => self.grants.get(&id).map(Message::encode_to_vec),
             Row::Audit(number) => self.audit.get(&number).map(Message::encode_to_vec),
             Row::Schema(id, number) => self.schemas.get(&(id, number)).map(Message::encode_to_vec),
@@ -68,6 +77,12 @@ impl State {
             Row::Export(id) => drop(self.exports.insert(id, Message::decode(body)?)),
             Row::Shard(id) => drop(self.shards.insert(id, Message::decode(body)?)),
             Row::Gap(id, number) => drop(self.gaps.insert((id, number), Message::decode(body)?)),
+            Row::Letter(id, number) => {
+                self.letters.insert((id, number), Message::decode(body)?);
+            }
+            Row::Subscription(export, id) => {
+                self.subscriptions.insert((export, id), Message::decode(body)?);
+            }
             Row::Grant(id) => drop(self.grants.insert(id, Message::decode(body)?)),
             Row::Audit(number) => drop(self.audit.insert(number, Message::decode(body)?)),
             Row::Window(id, number) => {

@@ -6,7 +6,6 @@ use tidegate_proto::v1::{Schema, SchemaSeen, SchemaVersion};
 
 use super::outcome::{Verdict, conflict, created};
 use super::shards::no_export;
-use super::snapshots::has_rows_to_come;
 use super::{At, State};
 use crate::keys::Row;
 
@@ -45,7 +44,7 @@ impl State {
         let initial = self.shards_of(export_id).any(|it| {
             it.round == 0
                 && it.spec.as_ref().is_none_or(|spec| !spec.continues)
-                && has_rows_to_come(it)
+                && it.has_rows_to_come()
         });
         schema.absorb(&seen.unwrap_or_default(), SchemaVersion { at_ms: at.ms, initial });
         let all_fields = || self.schemas_of(export_id).map(|it| it.fields.len()).sum::<usize>();

@@ -12,7 +12,6 @@ use super::copies::{has_all, start_epoch, with_reader};
 use super::exports::has_sink;
 use super::outcome::{Verdict, conflict, done, exists, fenced, invalid, not_found};
 use super::sinks::retry_filling;
-use super::snapshots::has_rows_to_come;
 use super::{At, State};
 use crate::keys::Row;
 
@@ -68,6 +67,7 @@ impl State {
     }
 
     pub(super) fn split_shard(&mut self, command: SplitShard) -> Verdict {
+        self.check_no_letters(command.shard.unwrap_or_default())?;
         let id = command.shard.unwrap_or_default();
         let shard = self.shards.get(&id).ok_or_else(|| no_shard(id))?;
         if !owns(shard, command.epoch) {
@@ -92,7 +92,7 @@ impl State {
         }
         let progress = shard.captured.as_ref().and_then(|at| at.progress.clone());
         let progress = progress.unwrap_or_default();
-        if shard.anchor.is_none() || has_rows_to_come(shard) {
+        if shard.anchor.is_none() || shard.has_rows_to_come() {
             let why = format!("the snapshot of shard {id} is still running; split it after that");
             return Err(conflict(why));
         }
@@ -281,6 +281,7 @@ impl State {
                 shard.set_aside.remove(name);
                 shard.joined.remove(name);
                 shard.left_out.remove(name);
+                shard.replayed.remove(name);
                 shard.out_of_reach.retain(|sink| sink != name);
             }
             self.dirty.insert(Row::Shard(*id));

@@ -86,6 +86,7 @@ impl State {
     /// Lets a sink continue after what is captured by now.
     fn join(&mut self, at: At, id: ShardId, incomplete: IncompleteSink<'_>) {
         let IncompleteSink { sink, has, rows } = incomplete;
+        self.reopen_letters(id, Some(sink));
         let Some(shard) = self.shards.get_mut(&id) else { return };
         let captured = shard.captured.clone().unwrap_or_default();
         // A sink that still waits to be filled lacks what it did before.

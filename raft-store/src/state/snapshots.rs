@@ -2,7 +2,7 @@
 
 use tidegate_proto::v1::{
     Outcome, Progress, Scope, Shard, ShardId, SnapshotBegin, SnapshotCancel, SnapshotPause,
-    SnapshotStart, SnapshotState,
+    SnapshotStart,
 };
 
 use super::State;
@@ -19,12 +19,6 @@ pub(super) fn progress(shard: &Shard) -> Option<&Progress> {
 /// Whether other shards continue this one, or will once it is split.
 pub(super) fn has_ended(shard: &Shard) -> bool {
     shard.splitting || progress(shard).is_some_and(|it| it.ended)
-}
-
-/// Whether rows of the snapshot requested last are still to come.
-pub(super) fn has_rows_to_come(shard: &Shard) -> bool {
-    let over = |it: &Progress| it.round >= shard.round && it.snapshot() != SnapshotState::Running;
-    !shard.canceled && !progress(shard).is_some_and(over)
 }
 
 /// Requests another snapshot, of all rows, and returns its round. It replaces one that is under
@@ -68,7 +62,7 @@ impl State {
         }
         for id in &ids {
             let shard = self.shards.get(id).ok_or_else(|| no_shard(*id))?;
-            if shard.anchor.is_none() || has_rows_to_come(shard) {
+            if shard.anchor.is_none() || shard.has_rows_to_come() {
                 return Err(still_running(*id));
             }
         }
@@ -107,7 +101,7 @@ impl State {
         if !self.exports.contains_key(&export_id) {
             return Err(no_export(export_id));
         }
-        let running = self.shards_of(export_id).filter(|shard| has_rows_to_come(shard));
+        let running = self.shards_of(export_id).filter(|shard| shard.has_rows_to_come());
         let ids: Vec<ShardId> = running.filter_map(|shard| shard.id).collect();
         if ids.is_empty() {
             return Err(conflict("no snapshot of this export is under way"));

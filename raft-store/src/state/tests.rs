@@ -18,6 +18,7 @@ mod checkpoints;
 mod copies;
 mod exports;
 mod gaps;
+mod letters;
 mod level;
 mod nodes;
 mod random;
@@ -25,6 +26,7 @@ mod schemas;
 mod shards;
 mod sinks;
 mod snapshots;
+mod subscriptions;
 mod windows;
 
 /// A state, and the index of its next command.

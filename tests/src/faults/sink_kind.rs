@@ -162,13 +162,18 @@ fn volume(world: &World) -> Outcome<&Volume> {
     world.volume.as_ref().ok_or_else(|| "this world has no volume".into())
 }
 
+/// Its error is not about a row, so nothing is parked.
+const REFUSE: &str = "CREATE OR REPLACE FUNCTION refuse() RETURNS boolean LANGUAGE plpgsql \
+                      AS 'BEGIN RAISE insufficient_privilege; END'";
+
 fn fail(world: &mut World, sink: &str, failure: Failure) -> Outcome<()> {
     match (sink, failure) {
         ("lake", Failure::Refuses) => world.bucket.proxy.set(ProxyMode::Denied),
         ("lake", Failure::Hangs) => world.bucket.proxy.set(ProxyMode::Silent),
         ("lake", Failure::IsGone) => world.bucket.proxy.set(ProxyMode::Gone),
         ("postgres", Failure::Refuses) => {
-            alter(world, "ADD CONSTRAINT nothing CHECK (false) NOT VALID")?;
+            database(world)?.server.try_query(REFUSE)?;
+            alter(world, "ADD CONSTRAINT nothing CHECK (refuse()) NOT VALID")?;
         }
         ("postgres", Failure::Hangs) => database(world)?.server.signal("STOP"),
         ("postgres", Failure::IsGone) => database(world)?.server.stop(),

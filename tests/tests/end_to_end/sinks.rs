@@ -96,7 +96,8 @@ impl Stage {
 
 fn table(server: &Postgres) -> String {
     format!(
-        "[[sink]]\nname = \"pg\"\nkind = \"postgres\"\nurl = \"{}\"\ntls = false\ndelay-ms = 100\n",
+        "[[sink]]\nname = \"pg\"\nkind = \"postgres\"\nurl = \"{}\"\ntls = false\ndelay-ms = 100\n\
+         on-refused = \"stop\"\n",
         server.url()
     )
 }

@@ -1,6 +1,7 @@
 //! Windows: what sinks and feeds show is the source as of a cut.
 
 mod bank;
+mod filtered;
 mod ledger;
 mod operate;
 mod targets;
@@ -13,6 +14,8 @@ use std::process::{Command, Output};
 use serde_json::Value;
 use tidegate_tests::cluster::Cluster;
 use tidegate_tests::documents::Documents;
+
+pub(crate) use self::bank::beside;
 
 const EXPORT: &str = "bank";
 const COLLECTION: &str = "accounts";
@@ -53,9 +56,13 @@ fn published(cluster: &Cluster, sinks: usize) -> u64 {
 
 /// Cuts a window, and returns its entry when it is published.
 fn cut(cluster: &Cluster) -> Value {
+    cut_of(cluster, EXPORT)
+}
+
+pub(crate) fn cut_of(cluster: &Cluster, export: &str) -> Value {
     let mut command = Command::new("timeout");
     command.arg("90").arg(cluster.binaries().join("tidegate"));
-    command.args(["--output", "json", "--endpoint", &cluster.endpoints(), "window", "cut", EXPORT]);
+    command.args(["--output", "json", "--endpoint", &cluster.endpoints(), "window", "cut", export]);
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}\n{}", text(&output), cluster.logs());
     serde_json::from_slice(&output.stdout).unwrap()
@@ -81,7 +88,7 @@ fn text(output: &Output) -> String {
 }
 
 /// Those with this extension below `folder`, in order.
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path()) {
         found.extend(files(&path, extension));

@@ -22,6 +22,8 @@ pub(crate) enum FeedCommand {
   tidegate feed tail orders --collection items --op delete --format compact
   tidegate feed tail orders --shard slots-00-15,slots-16-31
   tidegate feed tail orders --token-file place.txt    # continues where it stopped
+  tidegate feed tail orders --where 'total > 100'
+  tidegate feed tail orders --subscription search     # all rows, then changes; run several
 
 After a lost connection, the feed resumes where it broke off, at another endpoint if
 necessary. At the end, a token is printed to standard error; pass it to --from to continue
@@ -46,6 +48,13 @@ pub(crate) struct TailArgs {
     /// Only these operations
     #[arg(long, value_enum, value_delimiter = ',')]
     op: Vec<Op>,
+    /// Only rows for which this CEL condition holds; one that no longer does comes as a delete
+    #[arg(long = "where", value_name = "CONDITION")]
+    condition: Option<String>,
+    /// Join this durable subscription, or create it. Its members share the shards, and a change is
+    /// acknowledged once it is printed. It begins with all rows, unless --from is latest
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["shard", "sealed", "token_file"])]
+    subscription: Option<String>,
     /// How to print a change
     #[arg(long, value_enum, default_value_t = LineFormat::Json)]
     format: LineFormat,

@@ -6,7 +6,8 @@ use futures::SinkExt as _;
 use futures::channel::mpsc;
 use tidegate_proto::v1::feed_client::FeedClient;
 use tidegate_proto::v1::{
-    SubscribeRequest, SubscribeResponse, SubscribeStart, subscribe_request, subscribe_start,
+    Acknowledge, SubscribeRequest, SubscribeResponse, SubscribeStart, subscribe_request,
+    subscribe_start,
 };
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
@@ -19,6 +20,10 @@ use crate::output;
 const CREDIT_BYTES: u64 = 4 << 20;
 /// How long to look for a node that serves the feed.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// A call that lasts this long without a response has worked; its feed was only quiet.
+const QUIET_MIN: Duration = Duration::from_secs(10);
+/// How long a member waits for its last acknowledgements to be recorded.
+const LEAVE_WAIT: Duration = Duration::from_secs(5);
 /// The pause before the first retry; it doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -50,7 +55,9 @@ impl Subscription {
     pub(super) async fn next(&mut self) -> Result<Option<SubscribeResponse>> {
         let mut outage = Outage::default();
         loop {
+            let began = Instant::now();
             let failure = match self.step().await {
+                Ok(Some(response)) if self.is_member() => return Ok(Some(response)),
                 Ok(Some(response)) => {
                     self.start.from = Some(subscribe_start::From::Token(response.token.clone()));
                     self.resuming = true;
@@ -66,7 +73,9 @@ impl Subscription {
                      be missing",
                 );
             }
-            self.open = None;
+            if self.open.take().is_some() && began.elapsed() > QUIET_MIN {
+                outage = Outage::default();
+            }
             self.endpoints.move_on();
             let Some(pause) = outage.pause(Instant::now()) else { return Err(failure) };
             if outage.should_report() {
@@ -78,16 +87,40 @@ impl Subscription {
 
     /// A repeated call starts later than the first one did.
     fn starts_at_latest(&self) -> bool {
-        matches!(self.start.from, Some(subscribe_start::From::Latest(true)))
+        !self.is_member() && matches!(self.start.from, Some(subscribe_start::From::Latest(true)))
     }
 
-    /// Gives back the credit that `response` used.
+    /// Of a durable subscription: the cluster keeps its place.
+    fn is_member(&self) -> bool {
+        !self.start.subscription.is_empty()
+    }
+
+    /// Ends the call of a member, so that what it has acknowledged is not sent again.
+    pub(super) async fn leave(&mut self) {
+        let Some(Open { mut responses, credit }) = self.open.take().filter(|_| self.is_member())
+        else {
+            return;
+        };
+        drop(credit);
+        let ended = async { while let Ok(Some(_)) = responses.message().await {} };
+        drop(tokio::time::timeout(LEAVE_WAIT, ended).await);
+    }
+
+    /// Gives back the credit that `response` used. A member also acknowledges it.
     pub(super) async fn done(&mut self, response: &SubscribeResponse) {
         let sizes = response.json.iter().chain(&response.frames).map(|it| it.len() as u64);
-        let request = request(subscribe_request::Kind::CreditBytes(sizes.sum()));
-        if let Some(open) = &mut self.open {
+        let acknowledged = (self.is_member() && !response.shard.is_empty()).then(|| {
+            subscribe_request::Kind::Acknowledge(Acknowledge {
+                shard: response.shard.clone(),
+                sequence: response.sequence,
+            })
+        });
+        let Some(open) = &mut self.open else { return };
+        for kind in
+            acknowledged.into_iter().chain([subscribe_request::Kind::CreditBytes(sizes.sum())])
+        {
             // The next read notices if the connection is closed.
-            drop(open.credit.send(request).await);
+            drop(open.credit.send(request(kind)).await);
         }
     }
 

@@ -54,6 +54,7 @@ pub(super) async fn run(args: TailArgs, common: &Common) -> Result<()> {
     if let Some(note) = matches.finish() {
         output::note(&note);
     }
+    subscription.leave().await;
     printed.report();
     outcome
 }
@@ -75,7 +76,7 @@ impl Printed {
 
     /// To be called once the lines of `response` are flushed.
     fn advance(&mut self, response: &SubscribeResponse) -> Result<()> {
-        self.token = Some(response.token.to_vec());
+        self.token = Some(response.token.to_vec()).filter(|token| !token.is_empty());
         match &self.file {
             Some(file) => token::save(file, &response.token),
             None => Ok(()),
@@ -113,12 +114,16 @@ async fn from(args: &TailArgs, cluster: &mut Cluster) -> Result<From> {
     if let Some(token) = saved {
         return Ok(From::Token(token.into()));
     }
-    let default = if args.until_now { StartAt::Earliest } else { StartAt::Latest };
+    let default = if args.until_now || args.subscription.is_some() {
+        StartAt::Earliest
+    } else {
+        StartAt::Latest
+    };
     match args.from.clone().unwrap_or(default) {
         StartAt::Earliest => Ok(From::Earliest(true)),
         StartAt::Token(token) => Ok(From::Token(token.into())),
         // A feed of windows has its first response, and so a token, with the next window.
-        StartAt::Latest if args.sealed => Ok(From::Latest(true)),
+        StartAt::Latest if args.sealed || args.subscription.is_some() => Ok(From::Latest(true)),
         StartAt::Latest => match latest(&args.export, cluster).await {
             // Who may only read this feed cannot ask how far its shards are.
             Err(failure) if failure.kind() == FailureKind::Denied => Ok(From::Latest(true)),
@@ -149,6 +154,8 @@ fn start(args: &TailArgs, from: From, shards: Vec<String>) -> SubscribeStart {
         operations: args.op.iter().map(|op| Operation::from(*op).into()).collect(),
         until_now: args.until_now,
         sealed: args.sealed,
+        condition: args.condition.clone().unwrap_or_default(),
+        subscription: args.subscription.clone().unwrap_or_default(),
         ..SubscribeStart::default()
     }
 }
@@ -201,7 +208,10 @@ fn compact(shard: &str, json: &[u8]) -> Result<String> {
         word("operation"),
         word("collection"),
         json("key"),
-        json("document")
+        change.get("error").map_or_else(
+            || json("document"),
+            |error| format!("{} error: {error}", json("document"))
+        )
     );
     Ok(line.trim_end().to_owned())
 }

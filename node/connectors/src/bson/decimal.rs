@@ -14,6 +14,13 @@ pub(super) fn value(bytes: &[u8; 16]) -> Value {
     Value::number(&text).unwrap_or_else(|| Value::Double(text.parse().unwrap_or(f64::NAN)))
 }
 
+/// `unscaled × 10^-scale`; `None` if that has too many digits.
+pub(super) fn bits(unscaled: i128, scale: u8) -> Option<[u8; 16]> {
+    let coefficient = Some(unscaled.unsigned_abs()).filter(|it| *it < 10_u128.pow(DIGITS_MAX))?;
+    let exponent = u128::try_from(EXPONENT_BIAS - i32::from(scale)).ok()?;
+    Some((u128::from(unscaled < 0) << 127 | exponent << 113 | coefficient).to_le_bytes())
+}
+
 /// As MongoDB's drivers write it, with trailing zeros.
 pub(super) fn text(bytes: &[u8; 16]) -> String {
     let bits = u128::from_le_bytes(*bytes);

@@ -57,7 +57,7 @@ pub(crate) fn write_id(key: &Key, out: &mut Vec<u8>) -> Result<(), Malformed> {
 }
 
 /// The usual text of these 16 bytes.
-pub(super) fn uuid(bytes: &[u8]) -> String {
+pub(crate) fn uuid(bytes: &[u8]) -> String {
     [0..4, 4..6, 6..8, 8..10, 10..16].map(|group| hex::encode(&bytes[group])).join("-")
 }
 

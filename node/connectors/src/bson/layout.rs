@@ -23,10 +23,15 @@ pub(super) const END: u8 = 0;
 pub(super) const VERBATIM: u8 = 0xf0;
 pub(super) const RAW: &str = "$bson:raw";
 
+/// Whether the document of this layout has its BSON in one field.
+pub(crate) fn is_raw(layout: &[u8]) -> bool {
+    layout == [VERBATIM]
+}
+
 /// The BSON that `document` was made of.
 pub(crate) fn restore(document: Part<'_>, layout: &[u8]) -> Result<Vec<u8>> {
     let restored = || {
-        if layout == [VERBATIM] {
+        if is_raw(layout) {
             let (_, node) = document.at(&[RAW]).ok()??.open().ok()?;
             return if let Node::Binary(bson) = node { Some(bson.to_vec()) } else { None };
         }

@@ -18,13 +18,15 @@ mod json;
 pub(crate) mod key;
 mod layout;
 mod read;
+mod rebuild;
 mod variant;
 
 use tidegate_proto::document::{Dictionary, Part};
 
 pub(crate) use json::{Dialect, write_json};
-pub(crate) use layout::restore;
+pub(crate) use layout::{is_raw, restore};
 pub(crate) use read::{Bson, Document, Element, Malformed, document_of};
+pub(crate) use rebuild::convert_like;
 pub(crate) use variant::Converter;
 
 /// The shard of an export of a whole deployment, whose collections are named `database.collection`.

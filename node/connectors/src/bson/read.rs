@@ -19,6 +19,7 @@ pub(super) mod kind {
     pub(crate) const NULL: u8 = 0x0a;
     pub(crate) const INT32: u8 = 0x10;
     pub(crate) const INT64: u8 = 0x12;
+    pub(crate) const DECIMAL: u8 = 0x13;
 }
 
 /// The subtype of binary data that has its length once more inside.
@@ -222,7 +223,7 @@ fn take_value<'a>(kind: u8, rest: &mut &'a [u8]) -> Result<Bson<'a>> {
         kind::INT32 => Bson::Int32(i32::from_le_bytes(*take(rest)?)),
         0x11 => Bson::Timestamp(u64::from_le_bytes(*take(rest)?)),
         kind::INT64 => Bson::Int64(i64::from_le_bytes(*take(rest)?)),
-        0x13 => Bson::Decimal(take(rest)?),
+        kind::DECIMAL => Bson::Decimal(take(rest)?),
         0x7f => Bson::MaxKey,
         0xff => Bson::MinKey,
         _ => return Err(Malformed),

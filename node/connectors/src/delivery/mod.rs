@@ -1,12 +1,13 @@
 //! The delivery path from a shard's log to a sink's target.
 //!
 //! ```text
-//!   frames ── order ── stages ── unit ┄ encode ┐
-//!                                unit ┄ encode ┼── commit, one after the other ── checkpoint
-//!                                unit ┄ add ───┘
+//!   frames ── order ── parking ── stages ── unit ┄ encode ┐
+//!                                           unit ┄ encode ┼── commit, in order ── checkpoint
+//!                                           unit ┄ add ───┘
 //! ```
 //!
-//! [`order`] skips what the target has, and refuses holes that are not recorded losses. [`stage`]s
+//! [`order`] skips what the target has, and refuses holes that are not recorded losses. [`Parking`]
+//! takes out dead letters, and puts replayed ones in. [`stage`]s
 //! may drop, alter or add changes. The result is gathered into units up to the sink's limits.
 //! Several units are prepared at a time, each in a `lane` of its own, and committed in the order of
 //! their sequences. A checkpoint advances only by what was committed.
@@ -17,12 +18,14 @@
 mod gate;
 mod lane;
 pub mod order;
+mod parking;
+mod pieces;
 pub mod stage;
 #[cfg(test)]
 pub(crate) mod test_driver;
 mod window;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::sync::Arc;
 
@@ -33,11 +36,14 @@ use tokio::time::Instant;
 pub use self::gate::Gate;
 use self::lane::Lane;
 use self::order::Order;
+pub use self::parking::{Decisions, Ledger, Parking};
+use self::pieces::Piece;
+pub use self::pieces::letter_at;
 use self::stage::Stages;
 pub use self::window::{Added, Window};
-use crate::error::Result;
+use crate::error::{Refusal, Result};
 use crate::memory::Account;
-use crate::schema::{Collection, Schemas};
+use crate::schema::Schemas;
 use crate::sinks::{Extent, Limits, Sink, SinkBatch, memory_of};
 
 /// Most units that are closed and not committed yet, besides the one that is being filled.
@@ -77,6 +83,7 @@ pub struct Delivery {
     window: Window,
     /// `None` without windows.
     gate: Option<Gate>,
+    parking: Option<Box<Parking>>,
 }
 
 /// The unit that is being filled, or progress that waits for one.
@@ -118,6 +125,7 @@ impl Delivery {
             full: VecDeque::new(),
             window: Window::default(),
             gate: None,
+            parking: None,
         }
     }
 
@@ -125,6 +133,28 @@ impl Delivery {
     #[must_use]
     pub fn with_schemas(self, schemas: Arc<Schemas>) -> Self {
         Self { schemas, ..self }
+    }
+
+    /// Parks and replays dead letters. Every export with transforms needs this.
+    #[must_use]
+    pub fn with_parking(self, parking: Parking) -> Self {
+        Self { parking: Some(parking.into()), ..self }
+    }
+
+    /// Parks what the sink has refused. Start a new delivery then.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Ledger::record`].
+    pub async fn park(&mut self, refusals: &[Refusal]) -> Result<()> {
+        let Some(parking) = &mut self.parking else { return Ok(()) };
+        parking.park(refusals).await
+    }
+
+    /// Whether the change at this sequence, which is not committed yet, replays a dead letter.
+    #[must_use]
+    pub fn is_replay(&self, sequence: u64) -> bool {
+        self.parking.as_ref().is_some_and(|parking| parking.is_replay(sequence))
     }
 
     /// From now on, commits only what `gate` lets pass.
@@ -157,14 +187,14 @@ impl Delivery {
         self.gate.is_some() && self.sink.is_repeatable()
     }
 
-    /// Whether the open unit must end before `batch`.
-    fn ends_before(&self, batch: &ChangeBatch) -> bool {
+    /// Whether the open unit must end before a batch with this progress.
+    fn ends_before(&self, delta: &Progress, captured_ms: i64) -> bool {
         let cut = |progress: &Progress| progress.cut.as_ref().map(|mark| mark.cut);
         let is_late = |open: &Open| {
-            let waited = u128::try_from(batch.captured_ms.saturating_sub(open.captured_ms));
+            let waited = u128::try_from(captured_ms.saturating_sub(open.captured_ms));
             waited.is_ok_and(|ms| ms >= self.limits.delay.as_millis())
         };
-        batch.progress.as_ref().and_then(cut).is_some_and(|it| Some(it) != cut(&self.progress))
+        cut(delta).is_some_and(|it| Some(it) != cut(&self.progress))
             || (self.repeats() && self.open.as_ref().is_some_and(is_late))
     }
 
@@ -189,21 +219,21 @@ impl Delivery {
     /// # Errors
     ///
     /// `Corrupt` if it does not decode or leaves a hole; errors of stages. `Rejected` if the
-    /// export's contract pauses at it: what was taken before can still be committed then.
+    /// export's contract pauses at it, or at a limit of dead letters: what was taken before can still be committed then.
     pub async fn take(&mut self, frame: &Frame) -> Result<()> {
         let mut decoded = frame.decode()?;
-        let schemas = self.schemas_of(frame, &decoded).await?;
-        let rewound = decoded.rewound.is_some();
+        let delta = decoded.progress.take().unwrap_or_default();
+        let (rewound, captured_ms) = (decoded.rewound.is_some(), decoded.captured_ms);
+        let batches = self.batches_of(frame, decoded).await?;
         let admitted = self.order.admit(frame.first(), frame.last(), rewound)?;
-        if self.ends_before(&decoded) {
+        if self.ends_before(&delta, captured_ms) {
             self.close();
         }
-        let delta = decoded.progress.take().unwrap_or_default();
         absorb(Arc::make_mut(&mut self.progress), &delta);
         let mut added = Added {
             progress: delta,
             bytes: frame.bytes().len() as u64,
-            captured_ms: decoded.captured_ms,
+            captured_ms,
             ..Added::default()
         };
         if let Some(lost) = admitted.lost {
@@ -211,36 +241,59 @@ impl Delivery {
             self.close();
             self.extent.lost = lost;
         }
+        self.open(captured_ms);
         if admitted.is_new {
-            let batch = SinkBatch::new(frame, decoded)?.with_schemas(schemas);
-            let mut batch = self.stages.apply(batch)?;
-            batch.skip(admitted.known);
-            let changes = &batch.batch.changes;
-            added.records = changes.len() as u64;
-            added.committed_ms = changes.iter().map(|it| it.committed_ms).max().unwrap_or(0);
-            self.gather(batch, frame).await;
-        } else {
-            self.open(added.captured_ms);
+            let changes = || batches.iter().flat_map(|it| &it.batch.changes);
+            added.records = changes().count() as u64;
+            added.committed_ms = changes().map(|it| it.committed_ms).max().unwrap_or(0);
+            self.gather(batches, frame, &added).await;
         }
         self.window.push(self.order.last(), added);
         self.close_at_end_of_window();
         Ok(())
     }
 
-    async fn schemas_of(
+    /// What the sink gets of a frame. What it does not get is on record when this returns.
+    async fn batches_of(&mut self, frame: &Frame, decoded: ChangeBatch) -> Result<Vec<SinkBatch>> {
+        let known = self.order.last();
+        let pieces = match &mut self.parking {
+            _ if frame.last() <= known || frame.count() == 0 => return Ok(Vec::new()),
+            Some(parking) => {
+                parking.refresh(!self.sink.holds_state());
+                parking.mender.pieces(frame, decoded).await?
+            }
+            None => vec![Piece { batch: SinkBatch::new(frame, decoded)?, letter: None }],
+        };
+        let mut batches = Vec::new();
+        for mut piece in pieces {
+            piece.batch.skip(known);
+            let misfits;
+            (piece.batch, misfits) = self.with_contract(piece.batch).await?;
+            if let Some(parking) = &mut self.parking {
+                parking.sift(&mut piece, misfits)?;
+            }
+            batches.push(self.stages.apply(piece.batch)?);
+        }
+        if let Some(parking) = &mut self.parking {
+            parking.record().await?;
+        }
+        Ok(batches)
+    }
+
+    /// Adds its schemas if they are needed. Also returns what the contract parks of it.
+    async fn with_contract(
         &mut self,
-        frame: &Frame,
-        batch: &ChangeBatch,
-    ) -> Result<Vec<Arc<Collection>>> {
-        let pauses = self.schemas.pauses();
-        if frame.last() <= self.order.last() || !(pauses || self.sink.needs_schemas()) {
-            return Ok(Vec::new());
+        batch: SinkBatch,
+    ) -> Result<(SinkBatch, BTreeMap<usize, String>)> {
+        let forbids = self.schemas.forbids();
+        if !forbids && !self.sink.needs_schemas() {
+            return Ok((batch, BTreeMap::new()));
         }
-        let schemas = self.schemas.of(batch).await?;
-        if pauses {
-            self.schemas.enforce(batch, &schemas, frame.first())?;
-        }
-        Ok(schemas)
+        let (schemas, first) =
+            (self.schemas.of(&batch.batch).await?, Sequence(batch.place(0).sequence));
+        let misfits =
+            forbids.then(|| self.schemas.enforce(&batch.batch, &schemas, first)).transpose()?;
+        Ok((batch.with_schemas(schemas), misfits.unwrap_or_default()))
     }
 
     /// The unit that is being filled; opened if there is none.
@@ -256,23 +309,22 @@ impl Delivery {
         })
     }
 
-    async fn gather(&mut self, batch: SinkBatch, frame: &Frame) {
-        let limits = self.limits;
+    async fn gather(&mut self, batches: Vec<SinkBatch>, frame: &Frame, added: &Added) {
+        let (limits, account) = (self.limits, self.memory.clone());
         self.extent.upto = self.order.forwarded();
-        self.extent.records += batch.batch.changes.len() as u64;
-        let memory = self.memory.hold(batch.memory_bytes());
-        let open = self.open(batch.batch.captured_ms);
+        self.extent.records += added.records;
+        let open = self.open(added.captured_ms);
         open.bytes += u64::from(frame.raw_bytes());
-        open.changes += batch.batch.changes.len() as u64;
-        for name in &batch.batch.collections {
-            if !open.collections.contains(name) {
-                open.collections.insert(name.clone());
-            }
+        open.changes += added.records;
+        for batch in batches {
+            let new = batch.batch.collections.iter().filter(|it| !open.collections.contains(*it));
+            open.collections.extend(new.cloned().collect::<Vec<_>>());
+            let memory = account.hold(batch.memory_bytes());
+            open.lane.add(batch, memory).await;
         }
         let is_full = open.bytes >= limits.bytes
             || open.changes >= limits.changes
             || open.collections.len() >= limits.collections;
-        open.lane.add(batch, memory).await;
         if is_full {
             self.close();
         }
@@ -328,6 +380,9 @@ impl Delivery {
         };
         let upto = lane.commit().await?;
         self.full.pop_front();
+        if let Some(parking) = &mut self.parking {
+            parking.committed(upto.0);
+        }
         if let Some(next) = self.full.front_mut() {
             next.start_turn();
         }

@@ -17,6 +17,8 @@ pub fn operation_name(operation: Operation) -> Result<&'static str> {
         Operation::Snapshot => Ok("snapshot"),
         Operation::Upsert => Ok("upsert"),
         Operation::Gap => Ok("gap"),
+        Operation::Untransformed => Ok("untransformed"),
+        Operation::Letter => Ok("letter"),
         Operation::Unspecified => Err(Error::new(ErrorKind::Corrupt, "a change has no operation")),
     }
 }

@@ -32,6 +32,7 @@ enum OnBreak {
     Evolve,
     Null,
     Pause,
+    Park,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -110,9 +111,14 @@ impl Contract {
         self.learn.unwrap_or(true)
     }
 
-    /// Whether sinks stop before a change that breaks it.
-    pub(crate) fn pauses(&self) -> bool {
-        self.on_break == OnBreak::Pause
+    /// Whether sinks must not get a change that breaks it.
+    pub(crate) fn forbids(&self) -> bool {
+        matches!(self.on_break, OnBreak::Pause | OnBreak::Park)
+    }
+
+    /// Whether a row that does not fit the declared columns is parked, rather than stop its sink.
+    pub(crate) fn parks(&self) -> bool {
+        self.on_break == OnBreak::Park
     }
 
     /// The longest time that a change is expected to take to a sink.

@@ -107,7 +107,10 @@ impl Schemas {
             return Ok(());
         }
         let mut samples = Samples::default();
-        for change in out.pending().filter(|it| it.operation != Operation::Gap) {
+        for change in out
+            .pending()
+            .filter(|it| !matches!(it.operation, Operation::Gap | Operation::Untransformed))
+        {
             samples.add(change.collection, change.dictionary, change.document);
         }
         let learned = samples.by_collection().into_iter().map(|(name, samples)| async move {
@@ -137,8 +140,8 @@ impl Schemas {
     }
 
     /// Whether every sink needs [`Schemas::of`] and [`Schemas::enforce`].
-    pub(crate) fn pauses(&self) -> bool {
-        self.contract.pauses()
+    pub(crate) fn forbids(&self) -> bool {
+        self.contract.forbids()
     }
 
     /// For each collection of `batch`, a schema that covers its documents. Learns from those whose
@@ -176,14 +179,15 @@ impl Schemas {
         Ok(all)
     }
 
-    /// `Rejected` if the contract pauses at one of these changes. `schemas` are those of
+    /// The changes that the contract parks, by index, each with the reason; `Rejected` if it pauses at
+    /// one. `schemas` are those of
     /// [`Schemas::of`], and `first` is the sequence of the first change.
     pub(crate) fn enforce(
         &self,
         batch: &ChangeBatch,
         schemas: &[Arc<Collection>],
         first: Sequence,
-    ) -> Result<()> {
+    ) -> Result<BTreeMap<usize, String>> {
         for (Collection { schema, .. }, version) in
             schemas.iter().map(|it| &**it).zip(&batch.schemas)
         {
@@ -200,14 +204,19 @@ impl Schemas {
         let declared =
             batch.collections.iter().map(|it| Projection::new(self.contract.declared(it)));
         let (declared, documents) = (declared.collect::<Vec<_>>(), batch.documents()?);
-        let mut row = Row::default();
-        for (change, sequence) in batch.changes.iter().zip(first.0..) {
+        let (mut row, mut misfits) = (Row::default(), BTreeMap::new());
+        for ((index, change), sequence) in batch.changes.iter().enumerate().zip(first.0..) {
             let name = batch.collection(change)?;
             let document =
                 documents.after(change)?.filter(|_| change.operation() != Operation::Gap);
             let Some(document) = document else { continue };
             declared[change.collection as usize].apply(document, &mut row)?;
-            if !row.problems.is_empty() {
+            if !row.problems.is_empty() && self.contract.parks() {
+                misfits.insert(
+                    index,
+                    format!("it does not fit the columns under [schema]: {}", row.problems),
+                );
+            } else if !row.problems.is_empty() {
                 return Err(paused(&format!(
                     "change {sequence} of {name:?} does not fit the declared columns ({}). To go \
                      on, change them, or `on-break`",
@@ -215,7 +224,7 @@ impl Schemas {
                 )));
             }
         }
-        Ok(())
+        Ok(misfits)
     }
 
     /// The registry's schema at `version` or later; `None` if that is 0, or does not arrive.

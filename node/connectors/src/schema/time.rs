@@ -37,6 +37,11 @@ pub(crate) fn parse(text: &str) -> Result<i64, &'static str> {
     whole.and_then(|whole| whole.checked_add(micros)).ok_or(RANGE)
 }
 
+/// Microseconds since 1970, of a time with its zone, or of the midnight in UTC that a date begins with.
+pub(crate) fn parse_instant(text: &str) -> Option<i64> {
+    parse(text).ok().or_else(|| parse_date(text)?.checked_mul(DAY * 1_000_000))
+}
+
 /// Days since 1970, if `text` is a date and nothing else.
 pub(crate) fn parse_date(text: &str) -> Option<i64> {
     let mut rest = Rest(text.trim_ascii().as_bytes());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidegate_proto::v1::{Change, ChangeBatch};
 use tidegate_proto::{Epoch, Frame, Sequence};
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Refusal, Result};
 use crate::schema::Collection;
 
 /// Changes of one shard, in order. Cheap to clone.
@@ -30,6 +30,18 @@ pub struct SinkBatch {
 #[must_use]
 pub fn memory_of(frame: &Frame) -> u64 {
     u64::from(frame.raw_bytes()) + u64::from(frame.count()) * size_of::<Change>() as u64
+}
+
+/// Identifies a key in a collection, for dead letters. Stored, so it must never change.
+#[must_use]
+pub fn key_hash(collection: &str, key: &[u8]) -> [u8; 16] {
+    let (mut hasher, mut hash) = (blake3::Hasher::new(), [0; 16]);
+    hasher
+        .update(&(collection.len() as u64).to_be_bytes())
+        .update(collection.as_bytes())
+        .update(key);
+    hash.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    hash
 }
 
 /// A change's place in its shard's order.
@@ -66,6 +78,37 @@ impl SinkBatch {
         let (batch, epoch) = (Arc::new(batch), frame.epoch());
         let (places, memory_bytes) = (Places::Dense(first), memory_of(frame));
         Ok(Self { batch, epoch, first, places, schemas: Arc::default(), memory_bytes })
+    }
+
+    /// The same changes, as if they had been captured at another place. Call this before any is dropped.
+    pub(crate) fn moved(self, epoch: Epoch, first: Sequence) -> Self {
+        Self { epoch, first: first.0, places: Places::Dense(first.0), ..self }
+    }
+
+    /// Says that the change at `index` is refused, and why.
+    ///
+    /// # Errors
+    ///
+    /// `Corrupt` if the batch lacks its collection.
+    pub fn refusal(&self, index: usize, reason: String) -> Result<Refusal> {
+        let change = &self.batch.changes[index];
+        let collection = self.batch.collection(change)?;
+        Ok(Refusal {
+            sequence: self.place(index).sequence,
+            collection: collection.to_owned(),
+            key_hash: key_hash(collection, &change.key),
+            bytes: prost::Message::encoded_len(change) as u64,
+            reason,
+        })
+    }
+
+    /// Keeps the changes for whose index `keep` is true.
+    pub(crate) fn retain(&mut self, keep: impl Fn(usize) -> bool) {
+        if (0..self.batch.changes.len()).all(&keep) {
+            return;
+        }
+        let mut indexes = 0..;
+        self.edit(|change, out| out.extend(indexes.next().is_some_and(&keep).then_some(change)));
     }
 
     pub(crate) fn with_schemas(self, schemas: Vec<Arc<Collection>>) -> Self {

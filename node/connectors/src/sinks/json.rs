@@ -1,8 +1,8 @@
 //! Documents as JSON: our own, or MongoDB's extended JSON.
 
 use serde::Deserialize;
-use tidegate_proto::document::Part;
-use tidegate_proto::v1::Change;
+use tidegate_proto::document::{Part, write_string};
+use tidegate_proto::v1::{Change, ChangeBatch};
 
 use crate::bson::{self, Bson, Dialect, Document};
 use crate::error::{Error, ErrorKind, Result};
@@ -59,10 +59,23 @@ pub fn write_details(
     Ok(())
 }
 
-/// The fields of [`write_details`] as an object; `None` if there are none.
-pub(super) fn details(change: &Change, extended: Option<ExtendedJson>) -> Result<Option<Vec<u8>>> {
+/// Appends the field `transform`, after a comma, if the changes of `batch` have passed any.
+pub fn write_transform(batch: &ChangeBatch, out: &mut Vec<u8>) {
+    if !batch.transform.is_empty() {
+        out.extend_from_slice(br#","transform":"#);
+        write_string(&batch.transform, out);
+    }
+}
+
+/// The fields of [`write_details`] and [`write_transform`] as an object; `None` if there are none.
+pub(super) fn details(
+    batch: &ChangeBatch,
+    change: &Change,
+    extended: Option<ExtendedJson>,
+) -> Result<Option<Vec<u8>>> {
     let mut text = Vec::new();
     write_details(change, extended, &mut text)?;
+    write_transform(batch, &mut text);
     let Some(comma) = text.first_mut() else { return Ok(None) };
     *comma = b'{';
     text.push(b'}');

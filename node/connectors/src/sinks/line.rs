@@ -5,7 +5,7 @@ use tidegate_proto::{Documents, Key, Told};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
-use crate::sinks::json::{ExtendedJson, layouts, write_details, write_document};
+use crate::sinks::json::{ExtendedJson, layouts, write_details, write_document, write_transform};
 use crate::sinks::{ChangeId, SinkBatch, SinkShard};
 
 /// Writes the changes of one batch.
@@ -66,6 +66,7 @@ impl<'a> LineWriter<'a> {
                 push_number(version, field("schema", out));
             }
         }
+        write_transform(decoded, out);
         let told = Told::of(change);
         match told.word() {
             Some(word) => write_string(word, field("novelty", out)),

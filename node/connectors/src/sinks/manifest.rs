@@ -39,6 +39,8 @@ struct Body {
     /// the two are in this one.
     previous: u64,
     without: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    parked: BTreeMap<String, Vec<u64>>,
     summary: String,
     /// Depends on the kind of sink.
     content: serde_json::Value,
@@ -58,6 +60,7 @@ impl Manifest {
             window: due.window.clone(),
             previous: due.previous,
             without: due.without.clone(),
+            parked: due.parked.clone(),
             summary,
             content: serde_json::to_value(content).expect("all keys are text"),
         };
@@ -116,6 +119,12 @@ impl Manifest {
     #[must_use]
     pub fn without(&self) -> &BTreeMap<String, String> {
         &self.body.without
+    }
+
+    /// See [`Due::parked`].
+    #[must_use]
+    pub fn parked(&self) -> &BTreeMap<String, Vec<u64>> {
+        &self.body.parked
     }
 
     /// What was published, in words.

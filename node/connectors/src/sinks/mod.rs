@@ -42,7 +42,7 @@ use tidegate_proto::v1::Progress;
 use tidegate_proto::{Epoch, Sequence};
 use tonic::async_trait;
 
-pub use self::batch::{ChangeId, SinkBatch, memory_of};
+pub use self::batch::{ChangeId, SinkBatch, key_hash, memory_of};
 pub use self::config::{
     SinkConfig, SinkSettings, SinkSpec, admits, answers, check, location_settings, open, parse,
     remembers,
@@ -50,7 +50,7 @@ pub use self::config::{
 #[cfg(feature = "delta")]
 #[doc(hidden)]
 pub use self::delta::clean_table;
-pub use self::json::{ExtendedJson, write_details};
+pub use self::json::{ExtendedJson, write_details, write_transform};
 #[cfg(feature = "jsonl")]
 pub use self::jsonl::JsonlConfig;
 #[cfg(feature = "lake")]
@@ -177,6 +177,12 @@ pub trait Sink: Send {
         false
     }
 
+    /// Whether its target has only the last state of each key. A later change then mends a key whose
+    /// change was parked; in a history it waits.
+    fn holds_state(&self) -> bool {
+        false
+    }
+
     /// Whether equal units give equal bytes. With windows, its units then end where the log says,
     /// not where a timer does.
     fn is_repeatable(&self) -> bool {
@@ -194,7 +200,7 @@ pub trait Sink: Send {
 /// called one at a time. After an error of kind `Unavailable`, the unit is unchanged and the same
 /// call may be repeated. After any other error, or a dropped call, the sink is unusable: its owner
 /// reopens it and relies on what it then reports. `Fenced` means that a newer epoch has opened the
-/// target.
+/// target. `Rejected` should name the changes that it is about: see [`Error::refusing`].
 #[async_trait]
 pub trait Unit: Send {
     /// Adds the changes of `batch`, which follow all earlier ones. CPU-bound; called on a thread

@@ -40,6 +40,8 @@ pub struct Due {
     pub expected: Vec<RangeInclusive<u64>>,
     /// The shards that are not waited for, with the operator's reasons.
     pub without: BTreeMap<String, String>,
+    /// By shard, the sequences up to the window's end that the sink lacks because they are parked.
+    pub parked: BTreeMap<String, Vec<u64>>,
 }
 
 /// The result of verifying a window.

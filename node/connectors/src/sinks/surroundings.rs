@@ -15,6 +15,8 @@ pub struct Surroundings {
     pub snapshot: Option<Arc<dyn SnapshotWatch>>,
     /// `None` unless the export has windows.
     pub windows: Option<Arc<dyn WindowWatch>>,
+    /// Refused changes are parked, so it pays to find out which they are.
+    pub parks: bool,
 }
 
 /// The windows of an export, as far as one sink has published them.

@@ -138,6 +138,22 @@ pub trait Source: Send + Sync {
         self.chunk(shard, chunk, cursor).await
     }
 
+    /// The top-level fields that keys are made of, if it knows. Hiding one of them hides the key.
+    async fn key_fields(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// For a source whose chunks have no rows: pushes the rows with these `keys`, or without keys, some
+    /// rows, of `collection` unless that is empty. False if its chunks are to be searched instead.
+    async fn look_up(
+        &self,
+        _collection: &str,
+        _keys: &[String],
+        _out: &mut BatchBuilder,
+    ) -> Result<bool> {
+        Ok(false)
+    }
+
     /// The two halves of a shard, which together deliver what it would; its positions are valid for
     /// both. Fails if the source itself determines its shards.
     fn split(&self, _shard: &ShardSpec) -> Result<[ShardSpec; 2]> {

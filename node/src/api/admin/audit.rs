@@ -2,7 +2,8 @@
 
 use tidegate_proto::v1::{
     Actor, Assign, Audited, CallerKind, Command, ExportPut, ExportSetRate, ExportState, Grant,
-    GrantRevoke, RepairGap, Role, SetPosition, ShardId, SnapshotStart, command::Kind,
+    GrantRevoke, LettersPurge, RepairGap, Role, SetPosition, ShardId, SnapshotStart,
+    SubscriptionReset, command::Kind,
 };
 use tidegate_raft_store::{COMMAND_VERSION, State};
 
@@ -21,6 +22,7 @@ pub(super) fn audited(state: &State, actor: Actor, kind: Kind) -> Kind {
 
 /// A command in the words of `tidegate`, with the names of what it concerns: no secret, no
 /// position, and nothing out of a row. `None` for what only nodes propose.
+#[expect(clippy::too_many_lines, reason = "each command is named, so that a new one must be too")]
 fn act(state: &State, kind: &Kind) -> Option<String> {
     let export = |id: u64| state.export(id).map_or_else(|| id.to_string(), |it| word(&it.name));
     let node = |id: u64| node_name(state, id);
@@ -52,6 +54,10 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         Kind::RepairGap(it) => repair(&shard(it.shard), it),
         Kind::WindowCut(it) => format!("window cut {}", export(it.export_id)),
         Kind::LeaveOut(it) => leave_out(&shard(it.shard), &it.reason),
+        Kind::LettersReplay(it) => letters("replay", &export(it.export_id), &it.numbers),
+        Kind::LettersPurge(it) => purge(&export(it.export_id), it),
+        Kind::SubscriptionReset(it) => reset(&export(it.export_id), it),
+        Kind::SubscriptionDelete(it) => subscription("delete", &export(it.export_id), &it.name),
         Kind::GrantPut(it) => grant(it.grant.as_ref()?),
         Kind::GrantRevoke(it) => revoke(it),
         Kind::AccessRequire(_) => "access require".to_owned(),
@@ -77,7 +83,11 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         | Kind::PublishFailed(_)
         | Kind::Many(_)
         | Kind::Audited(_)
-        | Kind::AuditTrim(_) => return None,
+        | Kind::AuditTrim(_)
+        | Kind::LettersParked(_)
+        | Kind::LettersMoved(_)
+        | Kind::SubscriptionJoin(_)
+        | Kind::SubscriptionReport(_) => return None,
     })
 }
 
@@ -108,6 +118,36 @@ fn moved(assign: &Assign, state: &State) -> String {
 
 fn node_name(state: &State, id: u64) -> String {
     state.node(id).map_or_else(|| id.to_string(), |it| word(&it.name))
+}
+
+/// Of many letters, only the first numbers.
+fn letters(verb: &str, export: &str, numbers: &[u64]) -> String {
+    const NAMED_MAX: usize = 20;
+    let named: String = numbers.iter().take(NAMED_MAX).map(|number| format!(" {number}")).collect();
+    let more = if numbers.len() > NAMED_MAX {
+        format!(" … ({} in all)", numbers.len())
+    } else {
+        String::new()
+    };
+    format!("dlq {verb} {export}{named}{more}")
+}
+
+fn purge(export: &str, purge: &LettersPurge) -> String {
+    let reason = if purge.reason.is_empty() {
+        String::new()
+    } else {
+        format!(" --reason {}", word(&purge.reason))
+    };
+    letters("purge", export, &purge.numbers) + &reason
+}
+
+fn subscription(verb: &str, export: &str, name: &str) -> String {
+    format!("subscription {verb} {export} {}", word(name))
+}
+
+fn reset(export: &str, reset: &SubscriptionReset) -> String {
+    let is_latest = reset.beginning.is_some_and(|it| it.latest);
+    subscription("reset", export, &reset.name) + if is_latest { " --to latest" } else { "" }
 }
 
 fn leave_out(shard: &str, reason: &str) -> String {

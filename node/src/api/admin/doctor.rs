@@ -128,10 +128,11 @@ pub(super) fn shards(motion: &Motion, state: &State, export: &Export) -> Vec<Che
 }
 
 fn check(trouble: Trouble) -> Check {
-    let Trouble { place, sink, failed, still_ms, reason, remedy, .. } = trouble;
+    let Trouble { place, sink, failed, still_ms, parked, reason, remedy, .. } = trouble;
     let name = if sink.is_empty() { place } else { format!("{place}, sink {sink}") };
     let detail = match failed {
         true => format!("failed: {reason}"),
+        false if parked > 0 => format!("dead letters: {parked}; the first: {reason}"),
         false => format!("nothing has moved for {} s: {reason}", still_ms / 1000),
     };
     Check { name, passed: false, detail, remedy }

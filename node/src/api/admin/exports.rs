@@ -1,10 +1,12 @@
 //! What `tidegate doctor` checks of each export: its shards, its schemas, its source and its sinks.
 
 use tidegate_proto::v1::{Check, Export};
+use tidegate_raft_store::State;
 use tonic::Status;
 
 use crate::api::admin::{doctor, plan};
 use crate::api::catalog;
+use crate::api::subscriptions::listed;
 use crate::cluster::Control;
 use crate::log::checkpoint::Motion;
 
@@ -20,6 +22,7 @@ pub(super) async fn check(
         let specs = wanted.map(|export| {
             checks.extend(doctor::shards(motion, state, export));
             checks.extend(doctor::headroom(state, export));
+            checks.extend(subscriptions(state, export));
             export.clone()
         });
         specs.collect()
@@ -40,6 +43,20 @@ pub(super) async fn check(
         );
     }
     Ok(checks)
+}
+
+/// A failed check for each subscription that the spool no longer waits for.
+fn subscriptions(state: &State, export: &Export) -> impl Iterator<Item = Check> {
+    let late = listed(state, export).into_iter().filter(|it| it.too_far_behind);
+    late.map(|it| {
+        let (export, name) = (it.export, it.subscription.unwrap_or_default().name);
+        Check {
+            name: format!("{export}: subscription {name}"),
+            passed: false,
+            detail: format!("it is {} changes behind, more than [retention] behind-bytes keeps", it.behind),
+            remedy: format!("start its members; if they are refused, run `tidegate subscription reset {export} {name}`"),
+        }
+    })
 }
 
 /// A failed check for each schema with breaks that are not accepted. It names no field: more callers

@@ -15,6 +15,7 @@ use tidegate_raft_store::State;
 use crate::api::admin::changes::{MOVE, changes, step};
 use crate::api::admin::outlook;
 use crate::api::admin::redact;
+use crate::api::transforms::{self, Change};
 use crate::cluster::Control;
 use crate::cluster::folder::strangers;
 use crate::config::{self, ExportSpec};
@@ -49,13 +50,24 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
         replaces,
         level: config::level(text),
         windows: spec.window().is_some(),
+        parks: false,
     })
 }
 
-/// As [`command`], unless the export as it is cannot be changed into that.
-pub(super) fn admitted(control: &Control, text: &str, replaces: u64) -> Result<ExportPut> {
+/// As [`command`], unless the export as it is cannot be changed into that. Also returns how its
+/// transforms change.
+pub(super) async fn admitted(
+    control: &Control,
+    text: &str,
+    replaces: u64,
+) -> Result<(ExportPut, Option<Change>)> {
     let put = command(text, replaces)?;
-    check_windows(control, &put).map(|()| put)
+    check_windows(control, &put)?;
+    let change = Change::of(control, &ExportSpec::parse(text)?).await?;
+    // Until an upgrade is finished, new exports stop at what a sink refuses, as old ones do.
+    let parking = command::Kind::ExportPut(ExportPut { parks: true, ..ExportPut::default() });
+    let parks = replaces == 0 && control.read(|state| state.is_known_to_all(&parking)).is_ok();
+    Ok((ExportPut { parks, ..put }, change))
 }
 
 /// Fails if `wanted` ends the windows of an export while a sink stays that needs them.
@@ -81,7 +93,7 @@ fn check_windows(control: &Control, wanted: &ExportPut) -> Result<()> {
 /// What would change, and whether source and sinks are ready. Refuses what applying the file would
 /// refuse.
 pub(super) async fn plan(control: &Control, text: &str) -> Result<PlanResponse> {
-    let wanted = command(text, 0)?;
+    let (wanted, transforms) = admitted(control, text, 0).await?;
     let present = control.read(|state| state.export_named(&wanted.name).cloned());
     if let Some(present) = present.as_ref().filter(|it| it.source_kind != wanted.source_kind) {
         let why = format!(
@@ -90,10 +102,15 @@ pub(super) async fn plan(control: &Control, text: &str) -> Result<PlanResponse> 
         );
         return Err(Error::new(ErrorKind::Config, why));
     }
-    check_windows(control, &wanted)?;
     let mut checks = checks(text).await?;
     checks.extend(claims(control, text).await?);
-    let steps = steps(&wanted, present.as_ref());
+    if checks.iter().all(|check| check.passed) {
+        let found = transforms::checks(&ExportSpec::parse(text)?).await;
+        checks.extend(found.unwrap_or_else(|error| vec![failed("transforms", &error.to_string())]));
+    }
+    let of_transforms =
+        transforms.iter().flat_map(|it| control.read(|state| it.steps(state, present.as_ref())));
+    let steps = steps(&wanted, present.as_ref(), of_transforms);
     if steps.iter().any(|step| step.verb == MOVE) {
         checks.extend(control.read(can_move));
     }
@@ -106,6 +123,7 @@ pub(super) async fn plan(control: &Control, text: &str) -> Result<PlanResponse> 
         version: present.as_ref().map_or(0, |export| export.version),
         steps,
         checks,
+        offers_rewrite: present.is_some() && transforms.is_some_and(|it| it.offers_rewrite()),
     })
 }
 
@@ -224,15 +242,21 @@ pub(super) fn failed(name: &str, detail: &str) -> Check {
     }
 }
 
-fn steps(wanted: &ExportPut, present: Option<&Export>) -> Vec<PlanStep> {
+fn steps(
+    wanted: &ExportPut,
+    present: Option<&Export>,
+    of_transforms: impl IntoIterator<Item = PlanStep>,
+) -> Vec<PlanStep> {
     let named = |sink: &SinkRef| format!("sink {} ({})", sink.name, sink.kind);
     let Some(present) = present else {
         let mut steps = vec![step("create", format!("export {}", wanted.name))];
         steps.push(step("read", format!("source ({})", wanted.source_kind)));
+        steps.extend(of_transforms);
         steps.extend(wanted.sinks.iter().map(|sink| step("add", named(sink))));
         return steps;
     };
     let mut steps = changes(&present.spec, &wanted.spec);
+    steps.extend(of_transforms);
     // A sink that has changed its kind is another sink.
     let missing = |sinks: &[SinkRef], sink: &SinkRef| !sinks.contains(sink);
     for sink in wanted.sinks.iter().filter(|sink| missing(&present.sinks, sink)) {
@@ -261,12 +285,12 @@ mod tests {
     #[test]
     fn a_plan_names_what_is_added_and_what_is_removed() {
         let present = Export { sinks: put(&["a", "b"]).sinks, ..Export::default() };
-        let verbs: Vec<_> = steps(&put(&["b", "c"]), Some(&present))
+        let verbs: Vec<_> = steps(&put(&["b", "c"]), Some(&present), [])
             .into_iter()
             .map(|step| (step.verb, step.what))
             .collect();
         assert_eq!(verbs[0], ("add".to_owned(), "sink c (lake)".to_owned()));
         assert_eq!(verbs[1], ("remove".to_owned(), "sink a (lake) and its checkpoints".to_owned()));
-        assert!(steps(&put(&["a", "b"]), Some(&present)).is_empty());
+        assert!(steps(&put(&["a", "b"]), Some(&present), []).is_empty());
     }
 }

@@ -122,7 +122,7 @@ impl Admin for AdminService {
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Answer<ApplyResponse> {
         let (actor, ApplyRequest { spec, replaces }) = open(request);
-        let put = plan::admitted(&self.control, &spec, replaces).map_err(|error| status(&error))?;
+        let put = plan::admitted(&self.control, &spec, replaces).await.map_err(|it| status(&it))?.0;
         match self.act(actor, command::Kind::ExportPut(put)).await? {
             Some(outcome::Kind::Created(created)) => {
                 Ok(Response::new(ApplyResponse { version: created.id }))

@@ -44,8 +44,10 @@ impl Filter {
         let passes = |at: &usize| {
             let change = &batch.changes[*at];
             let in_collections = wanted.get(change.collection as usize) == Some(&true);
-            let in_operations =
-                self.operations.is_empty() || self.operations.contains(&change.operation);
+            let in_operations = self.operations.is_empty()
+                || self
+                    .operations
+                    .contains(&change.failure().map_or(change.operation, |it| it.operation));
             change.operation() == Operation::Gap || in_collections && in_operations
         };
         (0..batch.changes.len()).filter(passes).collect()

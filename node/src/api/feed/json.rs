@@ -4,10 +4,10 @@ use std::io::Write as _;
 
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::operation_name;
-use tidegate_connectors::sinks::write_details;
-use tidegate_proto::document::{Part, write_string};
+use tidegate_connectors::sinks::{write_details, write_transform};
+use tidegate_proto::document::{Dictionary, Part, write_string};
 use tidegate_proto::v1::{Change, ChangeBatch, Rewound};
-use tidegate_proto::{Documents, Epoch, Key, Sequence, Told};
+use tidegate_proto::{Documents, Epoch, Frame, Key, Sequence, Told};
 
 /// Where a change comes from.
 #[derive(Clone, Debug)]
@@ -20,6 +20,13 @@ pub(super) struct Origin<'a> {
     pub(super) documents: Documents<'a>,
     /// The loss of a spool that the change follows.
     pub(super) rewound: Option<Rewound>,
+}
+
+/// The first change of `frame`, as a feed sends it.
+pub(crate) fn json_of(export: &str, shard: &str, frame: &Frame) -> Result<Vec<u8>> {
+    let batch = frame.decode()?;
+    let (epoch, first, documents) = (frame.epoch(), frame.first(), batch.documents()?);
+    change(&Origin { export, shard, epoch, first, documents, rewound: None }, &batch, 0)
 }
 
 /// One line without a line break: first the envelope, then key and documents.
@@ -49,6 +56,15 @@ pub(super) fn change<'a>(
     document(b",\"document\":", documents.after(change)?, &mut out)?;
     document(b",\"before\":", documents.before(change)?, &mut out)?;
     write_details(change, None, &mut out)?;
+    write_transform(batch, &mut out);
+    if let Some(failure) = change.failure() {
+        out.extend_from_slice(b",\"error\":");
+        write_string(&failure.error, &mut out);
+        let names = (!failure.document.is_empty()).then(|| Dictionary::parse(&failure.dictionary));
+        let kept =
+            names.transpose().map_err(damaged)?.map(|names| Part::new(names, &failure.document));
+        document(b",\"untransformed\":", kept, &mut out)?;
+    }
     if let Some(version) = batch.schema_version(change) {
         write(&mut out, format_args!(",\"schema\":{version}"));
     }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidegate_connectors::error::{ErrorKind, Result};
 use tidegate_connectors::kit::backoff::Backoff;
-use tidegate_proto::v1::{Change, ChangeBatch, FeedFormat, GapKind, Rewound, ShardId};
-use tidegate_proto::{BatchBuilder, Codec, Draft, Frame, Sequence, Stamp, Told};
+use tidegate_proto::v1::{ChangeBatch, FeedFormat, GapKind, Rewound, ShardId, SubscribeResponse};
+use tidegate_proto::{Frame, Sequence};
 use tokio::sync::mpsc;
 
+use crate::api::feed::condition::Condition;
 use crate::api::feed::filter::Filter;
 use crate::api::feed::json::{self, Origin};
 use crate::api::feed::sealed::{Limit, SealedFetch};
@@ -36,6 +37,19 @@ pub(super) struct Portion {
 }
 
 impl Portion {
+    /// Without a token.
+    pub(super) fn into_response(self, shard: &str) -> SubscribeResponse {
+        SubscribeResponse {
+            shard: shard.to_owned(),
+            frames: self.frames,
+            json: self.json,
+            sequence: self.sequence.0,
+            stable: self.stable.0,
+            filtered: self.filtered,
+            ..SubscribeResponse::default()
+        }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         let all = self.frames.iter().chain(&self.json);
         all.map(|bytes| bytes.len() as u64).sum()
@@ -49,6 +63,7 @@ pub(super) struct Plan {
     pub(super) control: Control,
     pub(super) export: String,
     pub(super) filter: Filter,
+    pub(super) condition: Option<Condition>,
     pub(super) format: FeedFormat,
     pub(super) until_now: bool,
     /// Set if only sealed windows are sent.
@@ -215,15 +230,21 @@ async fn hand_over(
     let open = Portion { lane, stable, sequence, ..Portion::default() };
     let mut outlet = Outlet { portions, open, bytes: 0, closed: false };
     for frame in fetched.frames {
-        let whole = frame.first() > skip && plan.filter.is_open();
+        let whole = frame.first() > skip
+            && plan.filter.is_open()
+            && plan.condition.is_none()
+            && !frame.has_letters();
         if whole && plan.format == FeedFormat::Frames {
             outlet.open.frames.push(frame.bytes().clone());
             outlet.open.sequence = frame.last();
             continue;
         }
-        let batch = frame.decode()?;
+        let mut batch = frame.decode()?;
         let mut passing = plan.filter.passing(&batch);
-        passing.retain(|at| frame.first().plus(*at as u64) > skip);
+        passing.retain(|at| frame.first().plus(*at as u64) > skip && !batch.letters);
+        if let Some(condition) = &plan.condition {
+            (batch, passing) = condition.apply(batch, passing).await?;
+        }
         if frame.first() > skip {
             cursor.lost = batch.rewound.or(cursor.lost.take());
         }
@@ -296,50 +317,7 @@ fn runs(
     passing: &[usize],
     lost: &mut Option<Rewound>,
 ) -> Result<Vec<Bytes>> {
-    let mut frames = Vec::new();
-    for run in passing.chunk_by(|a, b| a + 1 == *b) {
-        let mut builder = BatchBuilder::default();
-        for at in run {
-            push(&mut builder, batch, &batch.changes[*at])?;
-        }
-        let from = run[0] as u64;
-        let stamp = Stamp {
-            epoch: frame.epoch(),
-            first: frame.first().plus(from),
-            captured_ms: batch.captured_ms,
-            clock: batch.clock + from,
-            rewound: lost.take(),
-            told: run.iter().map(|at| Told::of(&batch.changes[*at])).collect(),
-            ..Stamp::default()
-        };
-        frames.push(builder.encode(stamp, Codec::None).bytes().clone());
-    }
-    Ok(frames)
-}
-
-fn push(builder: &mut BatchBuilder, batch: &ChangeBatch, change: &Change) -> Result<()> {
-    builder.push(&Draft {
-        operation: change.operation(),
-        collection: batch.collection(change)?,
-        key: &change.key,
-        document: document(batch, change.dictionary, &change.document)?,
-        before: document(batch, change.before_dictionary, &change.before)?,
-        committed_ms: change.committed_ms,
-    });
-    if let Some(details) = &change.details {
-        builder.attach(details);
-    }
-    Ok(())
-}
-
-/// A document of `batch` with its dictionary, if there is one.
-fn document<'a>(
-    batch: &'a ChangeBatch,
-    dictionary: u32,
-    value: &'a [u8],
-) -> Result<Option<(&'a [u8], &'a [u8])>> {
-    if value.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some((batch.dictionary(dictionary)?, value)))
+    let runs = passing.chunk_by(|a, b| a + 1 == *b);
+    let frames = runs.map(|run| batch.extract(frame, run[0]..run[0] + run.len(), lost.take()));
+    frames.map(|frame| Ok(frame?.bytes().clone())).collect()
 }

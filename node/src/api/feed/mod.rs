@@ -2,14 +2,22 @@
 //!
 //! One task per shard fetches batches from this node's spool or another's, filters them, and hands
 //! them to the call's response stream as long as there is credit. A batch that no filter changes is
-//! sent as it is stored.
+//! sent as it is stored. A [`member`] of a durable subscription runs such tasks for its [`share`] of the
+//! shards.
 
+mod condition;
 mod filter;
+mod join;
 mod json;
 mod lane;
+mod member;
 mod sealed;
 mod service;
+mod share;
 mod start;
+mod subscriber;
 mod token;
 
+pub(super) use join::beginning;
+pub(super) use json::json_of;
 pub use service::FeedService;

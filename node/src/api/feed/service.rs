@@ -7,41 +7,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use tidegate_connectors::error::{ErrorKind, Result};
+use tidegate_connectors::error::Result;
 use tidegate_proto::v1::feed_server::Feed;
 use tidegate_proto::v1::subscribe_request::Kind;
-use tidegate_proto::v1::{
-    FeedFormat, ShardId, SubscribeRequest, SubscribeResponse, SubscribeStart, Window,
-};
+use tidegate_proto::v1::{FeedFormat, SubscribeRequest, SubscribeResponse, SubscribeStart};
 use tidegate_proto::{Sequence, Token};
-use tidegate_raft_store::State;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use crate::access::{Caller, ended_by};
+use crate::api::feed::condition::Condition;
 use crate::api::feed::filter::Filter;
-use crate::api::feed::lane::{self, Plan, Portion};
+use crate::api::feed::join::join;
+use crate::api::feed::lane::Plan;
 use crate::api::feed::sealed::Sealed;
 use crate::api::feed::start::{Begin, Lane, lanes};
+use crate::api::feed::subscriber::{Subscriber, stopping};
 use crate::cluster::Control;
 use crate::cluster::status;
 use crate::log::exchange::Exchange;
-use crate::telemetry::{self, FeedGauge};
+use crate::telemetry::{self};
 
-/// Portions that may wait for the subscriber.
-const PORTIONS_MAX: usize = 4;
 /// The credit of a subscriber that asks for none: enough to be fast, and little enough not to
 /// matter.
 const CREDIT_DEFAULT: u64 = 4 << 20;
 /// The least that a shard's fetch may have in flight, however many shards share the subscriber's
 /// credit.
 const LANE_CREDIT_MIN: u64 = 64 << 10;
-
-/// How often to report how far a feed is behind.
-const LAG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a node that is behind a subscriber's token may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);
@@ -65,12 +59,16 @@ impl FeedService {
 
     /// A token may come from a node that has applied more of the Raft log than this one, which then
     /// gets a moment to catch up.
-    async fn open_when_caught_up(&self, start: &SubscribeStart) -> Result<Subscription, Status> {
+    async fn open_when_caught_up(
+        &self,
+        start: &SubscribeStart,
+        plan: &Plan,
+    ) -> Result<Subscriber, Status> {
         let mut changed = self.control.changed();
         let until = tokio::time::Instant::now() + CATCH_UP;
         loop {
             changed.borrow_and_update();
-            let opened = self.open(start);
+            let opened = self.open(start, plan.clone());
             if !matches!(&opened, Err(refused) if refused.code() == tonic::Code::OutOfRange) {
                 return opened;
             }
@@ -81,37 +79,46 @@ impl FeedService {
         }
     }
 
-    fn open(&self, start: &SubscribeStart) -> Result<Subscription, Status> {
-        let slot = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
-            Status::resource_exhausted(
-                "this node has reached its limit of feeds; subscribe at another node",
-            )
-        })?;
-        let filter = Filter::new(start).map_err(Status::invalid_argument)?;
-        let json = start.format() == FeedFormat::Json;
-        let format = if json { FeedFormat::Json } else { FeedFormat::Frames };
+    async fn plan(&self, start: &SubscribeStart) -> Result<Plan, Status> {
+        let condition = Condition::parse(start.condition.clone(), &start.operations).await;
+        Ok(Plan {
+            exchange: self.exchange.clone(),
+            control: self.control.clone(),
+            export: start.export.clone(),
+            filter: Filter::new(start).map_err(Status::invalid_argument)?,
+            condition: condition.map_err(|error| status(&error))?,
+            format: if start.format() == FeedFormat::Json {
+                FeedFormat::Json
+            } else {
+                FeedFormat::Frames
+            },
+            until_now: start.until_now && start.subscription.is_empty(),
+            limit: None,
+        })
+    }
+
+    /// Divides the subscriber's credit among the shards of its export.
+    fn with_share(&self, plan: Plan, start: &SubscribeStart, lanes: usize) -> Plan {
+        let share = (credit_of(start) / (lanes as u64).max(1)).max(LANE_CREDIT_MIN);
+        Plan { exchange: self.exchange.clone().with_credit(share), ..plan }
+    }
+
+    fn open(&self, start: &SubscribeStart, plan: Plan) -> Result<Subscriber, Status> {
         // Taken before the shards are looked up, so that a shard that appears right after is not
         // missed.
         let topology = self.control.topology();
         let cluster_id = self.control.identity().cluster_id.clone();
         let (export_id, lanes) = self.control.read(|state| lanes(state, &cluster_id, start))?;
-        let credit = if start.credit_bytes == 0 { CREDIT_DEFAULT } else { start.credit_bytes };
-        let share = (credit / (lanes.len() as u64).max(1)).max(LANE_CREDIT_MIN);
         let token = Token { cluster_id, export_id, sequences: start_sequences(&lanes) };
         let shards: Vec<_> = lanes.iter().map(|lane| lane.shard).collect();
         let sealed = start.sealed.then(|| {
             self.control.read(|state| Sealed::new(state, &token, &shards, start.until_now))
         });
         let plan = Plan {
-            exchange: self.exchange.clone().with_credit(share),
-            control: self.control.clone(),
-            export: start.export.clone(),
-            filter,
-            format,
-            until_now: start.until_now,
             limit: sealed.as_ref().map(Sealed::limit),
+            ..self.with_share(plan, start, lanes.len())
         };
-        Ok(Subscription {
+        Ok(Subscriber {
             control: self.control.clone(),
             topology,
             start: start.clone(),
@@ -121,8 +128,7 @@ impl FeedService {
             passed_over: BTreeSet::new(),
             token,
             sealed,
-            credit: i128::from(credit),
-            _slot: slot,
+            credit: credit_of(start).into(),
         })
     }
 }
@@ -145,13 +151,38 @@ impl Feed for FeedService {
             caller.check_feed(&start.export)?;
         }
         let export = start.export.clone();
-        let subscription = self.open_when_caught_up(&start).await?;
+        let slot = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(
+                "this node has reached its limit of feeds; subscribe at another node",
+            )
+        })?;
+        let plan = self.plan(&start).await?;
+        let subscription = match start.subscription.is_empty() {
+            true => Some(self.open_when_caught_up(&start, &plan).await?),
+            false => None,
+        };
+        let shards =
+            self.control.read(|state| state.export_named(&export).map_or(0, |it| it.shards));
+        let plan = self.with_share(plan, &start, shards as usize);
         let (responses, stream) = mpsc::channel(1);
         let ended = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&ended);
         self.work.spawn(async move {
-            let counted = telemetry::feed_open();
-            if let Err(error) = subscription.serve(requests, &responses, &counted).await {
+            let (counted, _slot) = (telemetry::feed_open(), slot);
+            // A member joins in this task, which is not dropped with its call: it must leave again.
+            let served = match subscription {
+                Some(subscription) => subscription.serve(requests, &responses, &counted).await,
+                None => {
+                    async {
+                        join(plan, &start, credit_of(&start))
+                            .await?
+                            .serve(requests, &responses)
+                            .await
+                    }
+                    .await
+                }
+            };
+            if let Err(error) = served {
                 // The subscriber may be gone already.
                 drop(responses.send(Err(error)).await);
             }
@@ -176,8 +207,8 @@ fn with_end_check(
     ReceiverStream::new(responses).chain(cut_off)
 }
 
-fn stopping() -> Status {
-    Status::unavailable("this node is stopping; resume at another node")
+fn credit_of(start: &SubscribeStart) -> u64 {
+    if start.credit_bytes == 0 { CREDIT_DEFAULT } else { start.credit_bytes }
 }
 
 /// Where each lane begins, for tokens that are sent before its first response.
@@ -187,202 +218,4 @@ fn start_sequences(lanes: &[Lane]) -> BTreeMap<u32, Sequence> {
         Begin::Earliest => None,
     });
     known.collect()
-}
-
-struct Subscription {
-    control: Control,
-    /// Has changed if `waiting` may lack a shard.
-    topology: watch::Receiver<u64>,
-    start: SubscribeStart,
-    plan: Plan,
-    /// The lanes that run, by number, and those that wait for others.
-    lanes: Vec<Lane>,
-    waiting: Vec<Lane>,
-    /// The indexes of shards of which nothing is sent.
-    passed_over: BTreeSet<u32>,
-    token: Token,
-    sealed: Option<Sealed>,
-    credit: i128,
-    _slot: OwnedSemaphorePermit,
-}
-
-impl Subscription {
-    async fn serve(
-        mut self,
-        mut requests: Streaming<SubscribeRequest>,
-        responses: &mpsc::Sender<Result<SubscribeResponse, Status>>,
-        counted: &FeedGauge,
-    ) -> Result<(), Status> {
-        let mut lag_ticks = tokio::time::interval(LAG_INTERVAL);
-        let (sender, mut portions) = mpsc::channel(PORTIONS_MAX);
-        let mut tasks = JoinSet::new();
-        self.begin_lanes(&mut tasks, &sender);
-        // Kept by a feed that follows new changes, for shards that appear later.
-        let mut sender = Some(sender).filter(|_| self.expects_lanes());
-        let mut closed = false;
-        while self.send_empty_windows(responses).await {
-            tokio::select! {
-                changed = self.topology.changed(), if sender.is_some() => {
-                    match &sender {
-                        Some(sender) if changed.is_ok() => {
-                            self.find_lanes()?;
-                            self.begin_lanes(&mut tasks, sender);
-                        }
-                        _ => sender = None,
-                    }
-                }
-                request = requests.message(), if !closed => match request? {
-                    Some(request) => self.grant(&request)?,
-                    // Half-closed: there will be no more credit.
-                    None => closed = true,
-                },
-                portion = portions.recv(), if self.credit > 0 => match portion {
-                    Some(Ok(portion)) => {
-                        let response = self.respond(portion);
-                        // Another lane may have waited for this portion.
-                        if let Some(open) = sender.take().filter(|_| self.expects_lanes()) {
-                            self.begin_lanes(&mut tasks, &open);
-                            sender = Some(open).filter(|_| self.expects_lanes());
-                        }
-                        if responses.send(Ok(response)).await.is_err() {
-                            return Ok(());
-                        }
-                    }
-                    Some(Err(error)) if error.kind() == ErrorKind::Gone => {
-                        return Err(Status::out_of_range(format!(
-                            "{error}; start from earliest, or take a new snapshot"
-                        )));
-                    }
-                    Some(Err(error)) => return Err(status(&error)),
-                    None if self.start.until_now => return Ok(()),
-                    None => return Err(stopping()),
-                },
-                _ = lag_ticks.tick() => {
-                    let lacks = self.control.read(|state| self.lacks(state));
-                    counted.lacks(&self.plan.export, lacks);
-                }
-                () = responses.closed() => break,
-            }
-        }
-        Ok(())
-    }
-
-    /// Sends the windows that need no changes to be complete; false if the subscriber is gone.
-    async fn send_empty_windows(
-        &mut self,
-        responses: &mpsc::Sender<Result<SubscribeResponse, Status>>,
-    ) -> bool {
-        while let window @ Some(_) = self.complete_window() {
-            let token = self.token.encode().into();
-            if responses
-                .send(Ok(SubscribeResponse { window, token, ..SubscribeResponse::default() }))
-                .await
-                .is_err()
-            {
-                return false;
-            }
-        }
-        true
-    }
-
-    fn complete_window(&mut self) -> Option<Window> {
-        let sealed = self.sealed.as_mut()?;
-        let shards: Vec<_> =
-            self.lanes.iter().chain(&self.waiting).map(|lane| lane.shard).collect();
-        self.control.read(|state| sealed.advance(state, &self.token, &shards))
-    }
-
-    /// The number of captured changes that were not sent yet.
-    fn lacks(&self, state: &State) -> u64 {
-        let lanes = self.lanes.iter().chain(&self.waiting);
-        let lacks = lanes.map(|lane| {
-            let captured = state.shard(lane.shard).and_then(|shard| shard.captured.as_ref());
-            let sent = self.token.sequences.get(&lane.shard.index).map_or(0, |at| at.0);
-            captured.map_or(0, |at| at.sequence.saturating_sub(sent))
-        });
-        lacks.sum()
-    }
-
-    /// Whether more lanes may begin.
-    fn expects_lanes(&self) -> bool {
-        !self.start.until_now || !self.waiting.is_empty()
-    }
-
-    /// Finds shards that have appeared since, and follows them from their beginning.
-    fn find_lanes(&mut self) -> Result<(), Status> {
-        let cluster_id = &self.token.cluster_id;
-        let (_, now) = self.control.read(|state| lanes(state, cluster_id, &self.start))?;
-        for lane in now {
-            let mut known = self.lanes.iter().chain(&self.waiting);
-            if !self.start.until_now && known.all(|known| known.shard != lane.shard) {
-                self.waiting.push(Lane { from: Begin::Earliest, ..lane });
-            }
-        }
-        Ok(())
-    }
-
-    /// Begins the lanes whose parents were sent to their end, so that a key's changes stay in order
-    /// when its shard is split.
-    fn begin_lanes(&mut self, tasks: &mut JoinSet<()>, portions: &mpsc::Sender<Result<Portion>>) {
-        for lane in std::mem::take(&mut self.waiting) {
-            if !self.control.read(|state| self.parents_sent(state, &lane)) {
-                self.waiting.push(lane);
-                continue;
-            }
-            let mut lane = lane;
-            let is_sent = |parent: &ShardId| !self.passed_over.contains(&parent.index);
-            if lane.from == Begin::Earliest && lane.parents.iter().any(is_sent) {
-                // There must be no hole after what was sent of its parents.
-                lane.from = Begin::After(Sequence(0));
-            }
-            let number = self.lanes.len();
-            tasks.spawn(lane::run(self.plan.clone(), number, lane.clone(), portions.clone()));
-            self.lanes.push(lane);
-        }
-    }
-
-    fn parents_sent(&self, state: &State, lane: &Lane) -> bool {
-        // A shard without changes ends at once if the feed sends only what exists.
-        let nothing = self.start.until_now && lane.captured == Sequence(0);
-        nothing
-            || lane.parents.iter().all(|parent| {
-                let captured = state.shard(*parent).and_then(|shard| shard.captured.clone());
-                let captured = captured.unwrap_or_default();
-                let ended = captured.progress.is_some_and(|progress| progress.ended);
-                let sent = self.token.sequences.get(&parent.index).map_or(0, |at| at.0);
-                ended && sent >= captured.sequence
-            })
-    }
-
-    fn grant(&mut self, request: &SubscribeRequest) -> Result<(), Status> {
-        match request.kind {
-            Some(Kind::CreditBytes(bytes)) => {
-                self.credit += i128::from(bytes);
-                Ok(())
-            }
-            Some(Kind::Start(_)) | None => {
-                Err(Status::invalid_argument("send only `credit_bytes` after `start`"))
-            }
-        }
-    }
-
-    fn respond(&mut self, portion: Portion) -> SubscribeResponse {
-        self.credit -= i128::from(portion.bytes());
-        telemetry::fed(&self.plan.export, portion.bytes());
-        let lane = &self.lanes[portion.lane];
-        if portion.passed_over {
-            self.passed_over.insert(lane.shard.index);
-        }
-        self.token.sequences.insert(lane.shard.index, portion.sequence);
-        SubscribeResponse {
-            shard: lane.name.clone(),
-            token: self.token.encode().into(),
-            frames: portion.frames,
-            json: portion.json,
-            sequence: portion.sequence.0,
-            stable: portion.stable.0,
-            filtered: portion.filtered,
-            window: self.complete_window(),
-        }
-    }
 }

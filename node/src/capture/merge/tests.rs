@@ -280,6 +280,7 @@ impl<'a> World<'a> {
         let cursor = after.map_or_else(Bytes::new, |key| vec![key].into());
         self.tasks[chunk as usize] = (after, done);
         self.merge.add_page(ReadPage {
+            read: None,
             chunk,
             rows: out,
             page: Page { cursor, done, seen },
@@ -389,7 +390,15 @@ fn open(dir: &std::path::Path) -> Arc<Spool> {
 
 fn owner(epoch: Epoch, chunks: u32) -> Owner {
     let scope = Scope::default();
-    Owner { export: "model".to_owned(), epoch, chunks, scope, begins: None, sweeps: false }
+    Owner {
+        transform: String::new(),
+        export: "model".to_owned(),
+        epoch,
+        chunks,
+        scope,
+        begins: None,
+        sweeps: false,
+    }
 }
 
 fn merge(restarted: Restart, epoch: Epoch) -> Merge {

@@ -28,7 +28,11 @@ pub(super) async fn anchor(
     let spec = shard.spec.clone().unwrap_or_default();
     let anchor = match parent_end(context, id, &spec) {
         Some(position) => Anchor { position, ..Anchor::default() },
-        None => job.source.anchor(&spec).await?,
+        None => {
+            let (shape, anchor) =
+                (job.transforms.shape_of(&*job.source).await?, job.source.anchor(&spec).await?);
+            Anchor { position: job.transforms.seal(&shape, anchor.position), ..anchor }
+        }
     };
     let wanted = !spec.continues && job.spec.snapshot.mode == SnapshotMode::Initial;
     let snapshot = if wanted { SnapshotState::Running } else { SnapshotState::Skipped };

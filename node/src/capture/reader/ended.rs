@@ -104,10 +104,22 @@ impl Reader {
         if self.captured_to_the_end() {
             self.mark_loss()?;
             self.finish(&mut self.log.safe()).await;
-            // Also ends when the sender is dropped.
-            _ = stop.wait_for(|stop| *stop).await;
+            self.replay_until(stop).await?;
         }
         Ok(())
+    }
+
+    /// Dead letters can still be replayed.
+    async fn replay_until(&mut self, stop: &mut watch::Receiver<bool>) -> Result<()> {
+        let mut topology = self.context.control.topology();
+        loop {
+            self.letters.step(&mut self.merge)?;
+            tokio::select! {
+                // Also ends when the sender is dropped.
+                _ = stop.wait_for(|stop| *stop) => return Ok(()),
+                Ok(()) = topology.changed() => {}
+            }
+        }
     }
 
     /// Whether no more changes and no more rows will come.

@@ -7,6 +7,7 @@ use tidegate_connectors::error::{Result, Verdict};
 use tidegate_connectors::kit::backoff::Backoff;
 use tidegate_connectors::memory::Account;
 use tidegate_connectors::sources::Source;
+use tidegate_connectors::transform::Transforms;
 use tidegate_proto::BatchBuilder;
 use tidegate_proto::v1::{Progress, Shard, ShardId, ShardSpec};
 use tokio::sync::mpsc;
@@ -56,6 +57,7 @@ impl ChunkLimits {
 #[derive(Clone)]
 struct Work {
     source: Arc<dyn Source>,
+    transforms: Arc<Transforms>,
     spec: ShardSpec,
     /// The only one whose rows are needed, or empty.
     collection: String,
@@ -88,6 +90,7 @@ impl Chunks {
         let todo = Arc::new(Mutex::new(todo));
         let work = Work {
             source: Arc::clone(&job.source),
+            transforms: Arc::clone(&job.transforms),
             spec: shard.spec.clone().unwrap_or_default(),
             collection: shard.scope.clone().unwrap_or_default().collection,
             page_bytes: limits.page_bytes,
@@ -156,7 +159,8 @@ async fn read_from(
     cursor: &mut Bytes,
     pages: &mpsc::Sender<Result<ReadPage>>,
 ) -> Result<bool> {
-    let mut reader = work.source.chunk_of(&work.spec, &work.collection, chunk, cursor).await?;
+    let from = work.transforms.unseal(cursor)?;
+    let mut reader = work.source.chunk_of(&work.spec, &work.collection, chunk, &from).await?;
     loop {
         if let Some((control, id, limit)) = &work.sinks {
             keep_up(control, *id, *limit).await;
@@ -165,7 +169,7 @@ async fn read_from(
         let bytes = work.memory.room(PAGE_MIN, work.page_bytes as u64);
         let mut memory = work.memory.hold(bytes);
         let mut rows = BatchBuilder::default();
-        let bytes = usize::try_from(bytes).unwrap_or(work.page_bytes);
+        let bytes = work.transforms.portion(usize::try_from(bytes).unwrap_or(work.page_bytes));
         let mut page = reader.page(&mut rows, bytes).await?;
         // These may be slices of a larger message, which would stay in memory with them.
         for kept in [&mut page.cursor, &mut page.seen] {
@@ -174,7 +178,11 @@ async fn read_from(
         memory.resize(rows.bytes() as u64);
         let (done, count) = (page.done, rows.len());
         *cursor = page.cursor.clone();
-        if pages.send(Ok(ReadPage { chunk, rows, page, memory: Some(memory) })).await.is_err() {
+        if pages
+            .send(Ok(ReadPage { read: None, chunk, rows, page, memory: Some(memory) }))
+            .await
+            .is_err()
+        {
             return Ok(false);
         }
         work.pace.after(count).await;

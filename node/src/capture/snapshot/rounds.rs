@@ -18,12 +18,14 @@ pub(crate) fn is_due(progress: &Progress, assignment: &Assignment) -> bool {
 }
 
 /// Divides the round that is due into chunks and records that. Returns the shard with its new
-/// chunks. Safe to repeat: no row of the round was captured yet.
+/// chunks. Safe to repeat: no row of the round was captured yet. If transforms move rows, the index
+/// cannot tell which are in a scope, so only a round of all rows sweeps.
 pub(crate) async fn begin(
     context: &Context,
     job: &Job,
     shard: Shard,
     assignment: &Assignment,
+    moves_rows: bool,
 ) -> Result<Shard> {
     let spec = shard.spec.clone().unwrap_or_default();
     let only = shard.scope.as_ref().map_or("", |scope| &scope.collection);
@@ -36,7 +38,8 @@ pub(crate) async fn begin(
         chunks: anchor.chunks,
         rows_estimated: anchor.rows_estimated,
         // A source without chunks gets the last documents of all keys instead.
-        sweeps: job.spec.snapshot.sweep || job.source.traits().rows == Rows::Streamed,
+        sweeps: (job.spec.snapshot.sweep && !(moves_rows && shard.scope.is_some()))
+            || job.source.traits().rows == Rows::Streamed,
         repeats: repeats(context, shard.id.unwrap_or_default())?,
     };
     let (chunks, rows_estimated, sweeps) = (command.chunks, command.rows_estimated, command.sweeps);

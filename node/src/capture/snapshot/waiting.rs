@@ -13,6 +13,8 @@ pub(crate) struct ReadPage {
     pub(crate) chunk: u32,
     /// Its rows.
     pub(crate) rows: BatchBuilder,
+    /// Set once transforms have replaced its rows, which are then all in scope: how many were read.
+    pub(crate) read: Option<usize>,
     /// Where it ends, and the stream position at which it was read.
     pub(crate) page: Page,
     /// The memory that it takes, if that is counted.
@@ -51,7 +53,7 @@ mod tests {
 
     fn page(chunk: u32, seen: u8) -> ReadPage {
         let page = Page { seen: vec![seen].into(), ..Page::default() };
-        ReadPage { chunk, rows: BatchBuilder::default(), page, memory: None }
+        ReadPage { read: None, chunk, rows: BatchBuilder::default(), page, memory: None }
     }
 
     #[test]

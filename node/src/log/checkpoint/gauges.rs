@@ -8,7 +8,7 @@ use tidegate_raft_store::State;
 use tokio::time::Instant;
 
 use crate::clock;
-use crate::log::checkpoint::motion::Motion;
+use crate::log::checkpoint::motion::{Motion, captured};
 use crate::log::checkpoint::troubles::troubles;
 use crate::telemetry::{self, Delivery, Trouble};
 
@@ -23,6 +23,14 @@ pub fn tell(motion: &Motion, state: &State, node: NodeId) {
         telemetry::trouble(&export.name, &trouble(motion, state, export));
         for sink in &export.sinks {
             deliver(motion, state, export, &sink.name, node);
+            let letters = state.letters_of_export(export.id).filter(|it| it.sink == sink.name);
+            telemetry::dead_letters(&export.name, &sink.name, letters.count());
+        }
+        for subscription in state.subscriptions_of(export.id) {
+            let behind = state
+                .shards_of(export.id)
+                .map(|it| captured(it).saturating_sub(subscription.acknowledged_of(it)));
+            telemetry::subscription_behind(&export.name, &subscription.name, behind.sum());
         }
     }
 }
@@ -33,8 +41,10 @@ fn trouble(motion: &Motion, state: &State, export: &Export) -> Trouble {
         |shard: &Shard| shard.copies.iter().filter(|it| !shard.in_sync.contains(it)).count();
     let found = troubles(motion, state, export);
     let count = |failed: bool, of_sink: bool| {
-        found.iter().filter(|it| it.failed == failed && it.sink.is_empty() != of_sink).count()
-            as u64
+        found
+            .iter()
+            .filter(|it| it.parked == 0 && it.failed == failed && it.sink.is_empty() != of_sink)
+            .count() as u64
     };
     Trouble {
         copies_behind: shards().map(lacking).sum::<usize>() as u64,

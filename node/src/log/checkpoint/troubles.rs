@@ -53,8 +53,25 @@ impl Check<'_> {
                 Some(reason) => Some(self.failed(shard, &sink.name, reason)),
                 None => self.sink(shard, &sink.name).or_else(|| self.late(shard, &sink.name)),
             });
+            found.extend(self.parked(shard, &sink.name));
         }
         found
+    }
+
+    /// A sink that goes on, but lacks the changes of its dead letters.
+    fn parked(&self, shard: &Shard, sink: &str) -> Option<Trouble> {
+        let letters =
+            || self.state.letters_of(shard.id.unwrap_or_default()).filter(|it| it.sink == sink);
+        let first = letters().find(|it| !it.error.is_empty() && it.due == 0)?;
+        let export = &self.export.name;
+        Some(Trouble {
+            parked: letters().count() as u64,
+            reason: first.error.clone(),
+            remedy: format!(
+                "see `tidegate dlq list {export}`; fix the cause, then run `tidegate dlq replay {export}`"
+            ),
+            ..self.trouble(shard, sink)
+        })
     }
 
     fn failed(&self, shard: &Shard, sink: &str, reason: &str) -> Trouble {

@@ -24,6 +24,7 @@ pub(crate) use log::Head;
 pub use log::{AHEAD_MAX, DeleteScan, Gathered, Gone, Keeps, Kept, MarkWatch, ShardLog, Tail};
 #[cfg(test)]
 pub(crate) use log::{LogState, Piece, Refusal};
+pub(crate) use retention::not_held;
 pub use retention::{Keep, deletes_wanted, not_needed, run as run_retention};
 pub use store::{Spool, SpoolOptions};
 pub use tidegate_raft_store::Stop;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_proto::Sequence;
 use tidegate_proto::v1::{Export, Shard, ShardId, SinkRef};
+use tidegate_raft_store::State;
 use tokio::time::Instant;
 
 use crate::log::spool::log::ShardLog;
@@ -47,6 +48,16 @@ pub fn not_needed(shard: &Shard, export: &Export) -> Sequence {
     let kept_for = export.sinks.iter().filter(|sink| !shard.set_aside.contains_key(&sink.name));
     let least = kept_for.map(delivered).min();
     Sequence(least.unwrap_or(captured).min(captured))
+}
+
+/// The last sequence of a shard that no dead letter needs, and no subscription that is at most
+/// `behind_bytes` behind.
+pub(crate) fn not_held(state: &State, shard: &Shard, behind_bytes: u64) -> Sequence {
+    let id = shard.id.unwrap_or_default();
+    let letters = state.letters_of(id).filter(|it| !state.is_letter_lost(it)).map(|it| it.at - 1);
+    let subscriptions = state.subscriptions_of(id.export_id).map(|it| it.acknowledged_of(shard));
+    let subscriptions = subscriptions.filter(|has| shard.bytes_after(*has) <= behind_bytes);
+    Sequence(letters.chain(subscriptions).min().unwrap_or(u64::MAX))
 }
 
 /// The change after which sinks miss deletes: sinks that are set aside, or are back but not yet

@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
-use tidegate_proto::v1::AuditTrim;
+use tidegate_proto::v1::{AuditTrim, LettersParked, SubscriptionReport};
 
 use super::*;
 
@@ -18,7 +18,7 @@ pub(super) struct Draw {
 }
 
 pub(super) fn any_draw() -> impl Strategy<Value = Draw> {
-    (0..38_u8, 0..8_usize, 0..6_u64, prop::bool::weighted(0.15))
+    (0..44_u8, 0..8_usize, 0..6_u64, prop::bool::weighted(0.15))
         .prop_map(|(kind, pick, number, stale)| Draw { kind, pick, number, stale })
 }
 
@@ -42,6 +42,7 @@ pub(super) fn command(state: &State, draw: Draw) -> Kind {
         true => draw.number,
         false => at.map_or(0, |at| at.sequence) + draw.number,
     };
+    let copies = state.nodes().map(|node| node.id).take(draw.pick % 4).collect();
     match draw.kind {
         0 => create(name),
         1 | 2 => join(name),
@@ -61,7 +62,7 @@ pub(super) fn command(state: &State, draw: Draw) -> Kind {
             replaces: epoch,
             reader: node,
             writers: BTreeMap::from([(sink, node)]),
-            copies: state.nodes().map(|node| node.id).take(draw.pick % 4).collect(),
+            copies,
             anew: draw.pick.is_multiple_of(2),
             rescues: vec![String::new(); draw.pick % 2],
         }),
@@ -76,10 +77,7 @@ pub(super) fn command(state: &State, draw: Draw) -> Kind {
             let entry = Delivered { shard: shard.id, epoch, sink, checkpoint };
             Kind::Checkpoints(Checkpoints { node, captured: vec![], delivered: vec![entry] })
         }
-        19 => {
-            let copies = state.nodes().map(|node| node.id).take(draw.pick % 4).collect();
-            Kind::SetCopies(SetCopies { shard: shard.id, epoch, copies })
-        }
+        19 => Kind::SetCopies(SetCopies { shard: shard.id, epoch, copies }),
         20 => moved(&shard, epoch, node, draw),
         21 | 22 => in_sync(state, &shard, epoch, draw),
         23 => set_position(&shard, draw),
@@ -90,7 +88,37 @@ pub(super) fn command(state: &State, draw: Draw) -> Kind {
             Kind::SinkSetAside(SinkSetAside { shard: shard.id, epoch, sink, reason })
         }
         29 => vanished(&shard, epoch, draw.number),
+        38..=40 => letter(&shard, epoch, sink, draw),
+        41..=43 => subscription(state, export.id, node, draw),
         _ => later_command(name, export.id, draw),
+    }
+}
+
+fn letter(shard: &Shard, epoch: u64, sink: String, draw: Draw) -> Kind {
+    let export_id = shard.id.unwrap_or_default().export_id;
+    let parked = letters::parked(&[(draw.number, ["", "why"][draw.pick % 2])]);
+    let due = BTreeMap::from([(draw.number + 1, draw.number + 2)]);
+    match draw.kind {
+        40 if draw.stale => letters::purge(export_id, draw.number),
+        40 => letters::replay(export_id, draw.number),
+        _ => Kind::LettersParked(LettersParked { shard: shard.id, epoch, sink, due, ..parked }),
+    }
+}
+
+fn subscription(state: &State, export_id: u64, node: u64, draw: Draw) -> Kind {
+    let member = draw.number % 2;
+    match state.subscriptions_of(export_id).next().filter(|_| draw.kind > 41) {
+        None => Kind::SubscriptionJoin(subscriptions::joining(state, export_id, member, node)),
+        Some(it) => Kind::SubscriptionReport(SubscriptionReport {
+            export_id,
+            subscription: it.id,
+            member,
+            acknowledged: [(0, draw.number)].into(),
+            releases: Vec::new(),
+            claims: vec![0],
+            leaves: draw.stale,
+            number: draw.pick as u64,
+        }),
     }
 }
 

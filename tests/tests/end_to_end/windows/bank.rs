@@ -31,7 +31,7 @@ pub(super) async fn commit(store: &Documents, writes: &Accounts) -> Option<u64> 
     Some(store.write(COLLECTION, Vec::from_iter(documents)).await.unwrap().revision)
 }
 
-fn follow(cluster: &Cluster) -> Child {
+pub(super) fn follow(cluster: &Cluster) -> Child {
     let mut command = Command::new(cluster.binaries().join("tidegate"));
     command.args(["--endpoint", &cluster.endpoints(), "feed", "tail", EXPORT, "--sealed"]);
     command.args(["--from", "earliest", "--format", "json"]).stderr(Stdio::null());
@@ -51,14 +51,14 @@ fn leader(cluster: &Cluster) -> usize {
 }
 
 /// Waits until two more windows are published, and a kill would lose no spool.
-async fn recover(cluster: &Cluster, sinks: usize) {
+pub(super) async fn recover(cluster: &Cluster, sinks: usize) {
     let before = list(cluster).last().map_or(0, number);
     let is_safe = |shard: &Value| shard["in_sync"].as_array().is_some_and(|it| it.len() >= 2);
     let is_well = |it: &Cluster| it.up() == 3 && it.shards(EXPORT).iter().all(is_safe);
     cluster.until("windows go on", |it| published(it, sinks) >= before + 2 && is_well(it)).await;
 }
 
-async fn restart(cluster: &mut Cluster, number: usize) {
+pub(super) async fn restart(cluster: &mut Cluster, number: usize) {
     cluster.kill(number).await;
     cluster.until("the others notice", |it| it.up() == 2).await;
     cluster.start_node(number);
@@ -142,7 +142,7 @@ async fn watch_sum(targets: &Targets, stop: &AtomicBool) -> u32 {
 }
 
 /// Runs `work` on a thread of its own, as the cluster's commands block.
-pub(super) fn beside<T: Send>(
+pub(crate) fn beside<T: Send>(
     work: impl AsyncFnOnce() -> T + Send,
     main: impl Future<Output = ()>,
     stop: &AtomicBool,

@@ -85,7 +85,9 @@ impl Targets {
                     .as_i64()
             };
             let within = records.extract_if(.., |it| Some(it.offset) < end(it.partition));
-            accounts.extend(within.map(|it| account_of(&it.value.unwrap().parse().unwrap())));
+            within
+                .filter_map(|it| it.value)
+                .for_each(|it| take(&mut accounts, &it.parse().unwrap()));
             let number = manifest["window"]["number"].as_u64().unwrap();
             assert!(
                 seen.insert(number, accounts.clone()).is_none(),
@@ -141,8 +143,9 @@ pub(super) fn jsonl(folder: &Path) -> Seen {
                 std::fs::read_to_string(folder.join(part["file"].as_str().unwrap())).unwrap();
             let [offset, bytes] =
                 ["offset", "bytes"].map(|it| usize::try_from(part[it].as_u64().unwrap()).unwrap());
-            accounts
-                .extend(text[offset..][..bytes].lines().map(|it| account_of(&it.parse().unwrap())));
+            text[offset..][..bytes]
+                .lines()
+                .for_each(|it| take(&mut accounts, &it.parse().unwrap()));
         }
         seen.insert(manifest["window"]["number"].as_u64().unwrap(), accounts.clone());
     }
@@ -155,18 +158,19 @@ pub(super) fn feed(lines: &[Value]) -> Seen {
     for line in lines {
         match line["window"]["number"].as_u64() {
             Some(number) => drop(seen.insert(number, accounts.clone())),
-            None => accounts.extend([account_of(line)]),
+            None => take(&mut accounts, line),
         }
     }
     seen
 }
 
 /// A Redis string is the account's JSON, and a DynamoDB key has the account's as its first part.
-fn account_of(change: &Value) -> (String, Account) {
+fn take(accounts: &mut Accounts, change: &Value) {
     let (key, document) = (&change["key"], &change["document"]);
+    let key = key.as_str().or(key[0].as_str()).unwrap().to_owned();
     let text = document["value"].as_str().map(|it| it.parse().unwrap());
-    (
-        key.as_str().or(key[0].as_str()).unwrap().to_owned(),
-        Account::read(text.as_ref().unwrap_or(document)),
-    )
+    match document.is_null() {
+        true => accounts.remove(&key),
+        false => accounts.insert(key, Account::read(text.as_ref().unwrap_or(document))),
+    };
 }

@@ -174,6 +174,10 @@ impl Sink for DeltaSink {
         }
     }
 
+    fn holds_state(&self) -> bool {
+        self.writer.config.shape == config::Shape::Current
+    }
+
     fn needs_schemas(&self) -> bool {
         true
     }

@@ -79,7 +79,12 @@ impl<'a> Envelopes<'a> {
             Operation::Snapshot => "r",
             Operation::Insert => "c",
             Operation::Delete => "d",
-            Operation::Update | Operation::Upsert | Operation::Gap | Operation::Unspecified => "u",
+            Operation::Update
+            | Operation::Upsert
+            | Operation::Gap
+            | Operation::Untransformed
+            | Operation::Letter
+            | Operation::Unspecified => "u",
         };
         write_string(operation, field("op", out));
         push_number(self.batch.batch.captured_ms, field("ts_ms", out));

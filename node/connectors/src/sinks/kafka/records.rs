@@ -29,6 +29,7 @@ const LIBRARY_BYTES: usize = 600;
 /// The records of one batch, in order.
 pub(super) struct Records {
     shard: String,
+    transform: String,
     format: ValueFormat,
     traces: TraceIds,
     /// With their collections, and sorted by them.
@@ -72,7 +73,8 @@ impl Records {
             Encoder { config, shard, source, topics: &topics, subjects, batch, lines, envelopes };
         let (bytes, records) = encoder.all()?;
         let (shard, format) = (shard.shard.clone(), config.value);
-        Ok(Self { shard, format, traces: *traces, topics, bytes, records })
+        let transform = batch.batch.transform.clone();
+        Ok(Self { shard, transform, format, traces: *traces, topics, bytes, records })
     }
 
     /// The names of the topics that they go to.
@@ -107,6 +109,7 @@ impl Records {
             ("tidegate.trace", str::from_utf8(&trace).ok()),
             ("tidegate.part", (id.part > 0).then(|| part.format(id.part))),
             ("tidegate.committed_ms", (committed_ms != 0).then(|| time.format(committed_ms))),
+            ("tidegate.transform", Some(&self.transform[..]).filter(|it| !it.is_empty())),
             ("tidegate.looked_up", record.looked_up.then_some("true")),
             ("content-type", is_event.then_some("application/cloudevents+json")),
         ];
@@ -134,18 +137,29 @@ impl Encoder<'_> {
             Vec::with_capacity(usize::try_from(self.batch.memory_bytes() * 3 / 2).unwrap_or(0));
         let changes = &self.batch.batch.changes;
         let shares_topic = !self.config.topic.contains(COLLECTION);
-        let mut records = Vec::with_capacity(changes.len());
+        let (mut records, mut refusals) = (Vec::with_capacity(changes.len()), Vec::new());
         for (index, change) in changes.iter().enumerate() {
             if change.operation() == Operation::Gap {
                 continue;
             }
-            let record = self.record(index, shares_topic, &mut bytes)?;
+            let record = match self.record(index, shares_topic, &mut bytes) {
+                Err(error) if error.kind() == ErrorKind::Rejected => {
+                    refusals.push(self.batch.refusal(index, error.to_string())?);
+                    continue;
+                }
+                record => record?,
+            };
             records.push(record);
             if change.operation() == Operation::Delete && self.config.tombstones {
                 records.push(Record { end: record.value, ..record });
             }
         }
-        Ok((bytes, records))
+        match refusals.first() {
+            Some(first) => {
+                Err(Error::new(ErrorKind::Rejected, first.reason.clone()).refusing(refusals))
+            }
+            None => Ok((bytes, records)),
+        }
     }
 
     fn record(&self, index: usize, shares_topic: bool, out: &mut Vec<u8>) -> Result<Record> {

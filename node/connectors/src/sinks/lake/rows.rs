@@ -97,7 +97,7 @@ impl Rows {
         let mut column = StringBuilder::with_capacity(self.count, 0);
         for BatchRows { batch, rows } in &self.batches {
             for row in rows {
-                let text = details(&batch.batch.changes[*row], extended)?;
+                let text = details(&batch.batch, &batch.batch.changes[*row], extended)?;
                 column.append_option(
                     text.as_deref().map(str::from_utf8).transpose().map_err(encoding)?,
                 );

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::config::PostgresConfig;
 use super::gather::{Sealed, TableNaming};
+use super::refusals;
 use super::write::{ClaimedSession, Failure};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -31,6 +32,13 @@ pub(super) struct Committer {
 type Outcome = (Option<ClaimedSession>, Result<()>);
 
 impl Committer {
+    /// Whether a table may refuse one of these rows. True if there is no session to ask.
+    pub(super) async fn may_refuse(&self, sealed: &Sealed) -> Result<bool> {
+        let session = self.session.lock().await;
+        let Some(claimed) = &*session else { return Ok(true) };
+        refusals::may_refuse(&claimed.session, &self.config.schema, sealed).await
+    }
+
     /// Commits `sealed`, all or nothing. A repeat has no further effect.
     pub(super) async fn commit(&self, sealed: &Sealed) -> Result<()> {
         let mut session = self.session.lock().await;

@@ -112,7 +112,7 @@ impl<'a> Encoder<'a> {
             }
             Cell::CommittedAt => self.time(change.committed_ms),
             Cell::CapturedAt => self.time(batch.batch.captured_ms),
-            Cell::Details => self.details(change)?,
+            Cell::Details => self.details(batch, change)?,
             Cell::Problems => self.problems(),
         }
         Ok(())
@@ -152,9 +152,11 @@ impl<'a> Encoder<'a> {
         self.close_json(start, name)
     }
 
-    fn details(&mut self, change: &Change) -> Result<()> {
+    fn details(&mut self, batch: &SinkBatch, change: &Change) -> Result<()> {
         let start = self.open();
-        let Some(text) = details(change, self.layout.extended_json)? else { return Ok(()) };
+        let Some(text) = details(&batch.batch, change, self.layout.extended_json)? else {
+            return Ok(());
+        };
         self.out.push(convert::JSONB_VERSION);
         self.out.extend(text);
         self.close_json(start, Cell::Details.name())

@@ -1,6 +1,6 @@
 //! Collects the changes of one transaction, and encodes them as rows.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,8 +12,8 @@ use super::encode::{Encoder, OpenedBatch, Row};
 use super::infer::{Columns, Fields};
 use super::layout::Layout;
 use super::names;
-use crate::error::Result;
-use crate::sinks::{Extent, SinkBatch, SinkShard};
+use crate::error::{Refusal, Result};
+use crate::sinks::{Extent, SinkBatch, SinkShard, key_hash};
 
 /// The batches of a transaction that is being filled. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +60,7 @@ impl Sealed {
 }
 
 /// Determines which table a change is written to.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct TableNaming {
     /// The setting `table` of the export file.
     pub(super) template: String,
@@ -89,6 +89,46 @@ impl PendingBatches {
     /// Approximate memory that its batches use, in bytes.
     pub(super) fn memory_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Those of all its changes, in order.
+    pub(super) fn sequences(&self) -> Vec<u64> {
+        self.batches
+            .iter()
+            .flat_map(|batch| batch.changes().map(|(place, _)| place.sequence))
+            .collect()
+    }
+
+    /// Its changes from the first of `sequences` to the last, except those of the keys with these hashes.
+    pub(super) fn part(&self, sequences: &[u64], except: &HashSet<[u8; 16]>) -> Result<Self> {
+        let (range, mut part) =
+            (sequences.first().copied()..=sequences.last().copied(), Self::default());
+        for batch in &self.batches {
+            let mut kept = Vec::new();
+            for (place, change) in batch.changes() {
+                let is_in = range.contains(&Some(place.sequence));
+                kept.push(
+                    is_in
+                        && !except
+                            .contains(&key_hash(batch.batch.collection(change)?, &change.key)),
+                );
+            }
+            if kept.contains(&true) {
+                let mut batch = batch.clone();
+                batch.retain(|index| kept[index]);
+                part.add(&batch);
+            }
+        }
+        Ok(part)
+    }
+
+    /// Says that its first change is refused; `None` if there is none, or if that is a mark.
+    pub(super) fn first_refusal(&self, reason: String) -> Result<Option<Refusal>> {
+        let batch = self
+            .batches
+            .first()
+            .filter(|it| it.batch.changes.first().is_some_and(|it| !is_mark(it)));
+        batch.map(|batch| batch.refusal(0, reason)).transpose()
     }
 
     /// Fields that may need a column, by table. CPU-bound.

@@ -7,6 +7,7 @@
 //! [`convert`] converts values. [`tables`] creates what is missing, [`staging`] receives rows,
 //! [`write`] runs a transaction, and [`commits`] retries it. [`pooler`] detects poolers, and
 //! [`errors`] explains the server's errors. With [`windows`], rows are [`pending`] at first.
+//! [`refusals`] finds the rows that are to be parked.
 //!
 //! Snapshot rows need no special treatment: they never follow a newer change of their key, and
 //! sequences order both. So the last write is correct, and a delete leaves nothing behind.
@@ -29,6 +30,7 @@ mod names;
 mod numeric;
 mod pending;
 mod pooler;
+mod refusals;
 mod rights;
 mod staging;
 mod tables;
@@ -48,9 +50,10 @@ use self::commits::Committer;
 pub use self::config::PostgresConfig;
 use self::gather::{PendingBatches, Sealed, TableNaming};
 use self::infer::Columns;
+use self::refusals::Search;
 use self::windows::PostgresPublisher;
 use self::write::ClaimedSession;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{self, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::{
@@ -88,7 +91,8 @@ impl SinkSettings for PostgresConfig {
         let columns = Arc::new(Columns::new(self, &naming.shard));
         let session = Mutex::new(Some(session));
         let committer = Committer { config: self.clone(), naming, row, session };
-        let database = Arc::new(Database { committer, columns: Mutex::new(columns) });
+        let database =
+            Arc::new(Database { committer, columns: Mutex::new(columns), parks: around.parks });
         Ok(Opened { sink: Box::new(PostgresSink(database)), committed })
     }
 
@@ -119,6 +123,8 @@ struct Database {
     committer: Committer,
     /// Locked while columns are added for fields.
     columns: Mutex<Arc<Columns>>,
+    /// See [`Surroundings::parks`].
+    parks: bool,
 }
 
 impl Sink for PostgresSink {
@@ -130,6 +136,10 @@ impl Sink for PostgresSink {
             collections: if naming.is_by_collection() { TABLES_MAX } else { usize::MAX },
             delay: Duration::from_millis(config.delay_ms),
         }
+    }
+
+    fn holds_state(&self) -> bool {
+        self.0.committer.config.mode == config::Mode::Upsert
     }
 
     fn needs_schemas(&self) -> bool {
@@ -162,13 +172,24 @@ impl Unit for Transaction {
             batches.seal(&extent, naming, &columns, *row)
         });
         self.sealed = Some(sealed.await?);
-        self.batches = PendingBatches::default();
+        if !self.database.parks {
+            self.batches = PendingBatches::default();
+        }
         Ok(())
     }
 
     async fn commit(&mut self) -> Result<()> {
         let sealed = self.sealed.as_ref().ok_or_else(|| unfinished(SYSTEM))?;
-        self.database.committer.commit(sealed).await
+        let Database { committer, parks, .. } = &*self.database;
+        // The committer of a window could not park a row any more.
+        if *parks && committer.naming.has_windows && committer.may_refuse(sealed).await? {
+            self.search().await?;
+        }
+        let done = committer.commit(sealed).await;
+        if *parks && done.as_ref().is_err_and(|error| error.kind() == ErrorKind::Rejected) {
+            self.search().await?;
+        }
+        done
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -177,6 +198,23 @@ impl Unit for Transaction {
 }
 
 impl Transaction {
+    /// Fails with the rows that the database refuses, if there are any.
+    async fn search(&self) -> Result<()> {
+        let columns = Arc::clone(&*self.database.columns.lock().await);
+        let search = Search {
+            committer: &self.database.committer,
+            columns: &columns,
+            batches: &self.batches,
+        };
+        let refusals = search.run().await?;
+        match refusals.first() {
+            Some(first) => {
+                Err(Error::new(ErrorKind::Rejected, first.reason.clone()).refusing(refusals))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// The columns for the rows, after adding missing ones for fields of pending documents, up to
     /// the limit. Uses a separate connection, as the other one is busy with the previous
     /// transaction.

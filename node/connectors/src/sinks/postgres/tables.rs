@@ -96,7 +96,13 @@ pub(super) async fn clear_unique_columns(
     clear_unique(session, &qualified(schema, name), layout, (&merge.staging, number)).await
 }
 
-/// The same for the rows with this number in any staging table.
+/// Removes the rows that were staged for `name`, for a transaction that stages others after them.
+pub(super) async fn empty_staging(session: &Session, name: &str) -> Result<()> {
+    let Some(Table { merge: Some(merge), .. }) = session.tables.get(name) else { return Ok(()) };
+    session.run("empty a staging table", &format!("DELETE FROM {}", merge.staging)).await
+}
+
+/// As [`clear_unique_columns`], for the rows with this number in any staging table.
 pub(super) async fn clear_unique(
     session: &Session,
     qualified: &str,

@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorKind, Result};
 
 /// A session with the right to update a shard's checkpoint row.
 pub(super) struct ClaimedSession {
-    session: Session,
+    pub(super) session: Session,
     pub(super) claim: Fence,
     /// With windows, rows go there.
     pending: Option<Pending>,
@@ -92,7 +92,7 @@ impl ClaimedSession {
             pending.add(&self.session, self.claim.id, sealed).await?;
         }
         for rows in self.direct(sealed) {
-            match self.put(config, rows, order).await? {
+            match put(&self.session, config, rows, order).await? {
                 Put::All => {}
                 Put::Some(error) => dropped = Some(error),
                 Put::Conflict(error) => return Ok(Some(error)),
@@ -118,42 +118,42 @@ impl ClaimedSession {
             }
         }
     }
+}
 
-    /// Writes the rows of one table. Deletes come first, as other rows may need their values.
-    async fn put(
-        &self,
-        config: &PostgresConfig,
-        rows: &TableRows,
-        order: MergeOrder,
-    ) -> Result<Put> {
-        let TableRows { table, number, puts, deletes, .. } = rows;
-        let prepared = self.session.tables.get(table);
-        let prepared = prepared.ok_or_else(|| table_error(table, "was not prepared"))?;
-        check_count(table, self.session.copy(&prepared.copy, rows).await?, puts + deletes)?;
-        let Some(Merge { merge, delete, .. }) = &prepared.merge else { return Ok(Put::All) };
-        if *deletes > 0 {
-            self.session.execute_prepared("delete rows", delete, &[number]).await?;
-        }
-        if *puts == 0 {
-            return Ok(Put::All);
-        }
-        if order == MergeOrder::ClearFirst {
-            tables::clear_unique_columns(&self.session, &config.schema, table, *number).await?;
-        }
-        // The server's error for a row that is too large does not name the table.
-        let doing = &format!("merge rows into table \"{table}\"");
-        match self.session.try_execute(doing, merge, &[number]).await? {
-            Ok(merged) if merged == *puts => Ok(Put::All),
-            Ok(_) => Ok(Put::Some(newer_rows(table))),
-            Err(error) if is_conflict(&error) => Ok(Put::Conflict(explain(doing, error))),
-            Err(error) => Err(explain(doing, error)),
-        }
+/// Writes the rows of one table. Deletes come first, as other rows may need their values.
+pub(super) async fn put(
+    session: &Session,
+    config: &PostgresConfig,
+    rows: &TableRows,
+    order: MergeOrder,
+) -> Result<Put> {
+    let TableRows { table, number, puts, deletes, .. } = rows;
+    let prepared = session.tables.get(table);
+    let prepared = prepared.ok_or_else(|| table_error(table, "was not prepared"))?;
+    check_count(table, session.copy(&prepared.copy, rows).await?, puts + deletes)?;
+    let Some(Merge { merge, delete, .. }) = &prepared.merge else { return Ok(Put::All) };
+    if *deletes > 0 {
+        session.execute_prepared("delete rows", delete, &[number]).await?;
+    }
+    if *puts == 0 {
+        return Ok(Put::All);
+    }
+    if order == MergeOrder::ClearFirst {
+        tables::clear_unique_columns(session, &config.schema, table, *number).await?;
+    }
+    // The server's error for a row that is too large does not name the table.
+    let doing = &format!("merge rows into table \"{table}\"");
+    match session.try_execute(doing, merge, &[number]).await? {
+        Ok(merged) if merged == *puts => Ok(Put::All),
+        Ok(_) => Ok(Put::Some(newer_rows(table))),
+        Err(error) if is_conflict(&error) => Ok(Put::Conflict(explain(doing, error))),
+        Err(error) => Err(explain(doing, error)),
     }
 }
 
 /// How unique values are handled in a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MergeOrder {
+pub(super) enum MergeOrder {
     /// Rows are merged directly.
     Direct,
     /// Rows are merged after all of them have given up their unique values.
@@ -161,7 +161,7 @@ enum MergeOrder {
 }
 
 /// The outcome for the rows of one table.
-enum Put {
+pub(super) enum Put {
     All,
     /// Some rows were not written although they should be.
     Some(Error),

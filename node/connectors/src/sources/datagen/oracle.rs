@@ -61,6 +61,8 @@ pub fn state_after(
             Operation::Delete => drop(rows.remove(&generated.row)),
             Operation::Unspecified
             | Operation::Gap
+            | Operation::Untransformed
+            | Operation::Letter
             | Operation::Insert
             | Operation::Update
             | Operation::Snapshot

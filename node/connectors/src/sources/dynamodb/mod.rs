@@ -108,6 +108,11 @@ impl Source for Dynamodb {
         }
     }
 
+    async fn key_fields(&self) -> Result<Vec<String>> {
+        let descriptor = Box::pin(Table::find(&self.client, &self.config)).await?.descriptor;
+        Ok([descriptor.partition_key].into_iter().chain(descriptor.sort_key).collect())
+    }
+
     async fn discover(&self) -> Result<Vec<ShardSpec>> {
         let table = Box::pin(Table::find(&self.client, &self.config)).await?;
         let name = self.config.table.clone();

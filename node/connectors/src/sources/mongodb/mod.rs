@@ -114,6 +114,10 @@ impl Source for Mongodb {
         SourceTraits { kind: "mongodb", rows: Rows::Chunked, keeps: None, again: backoff::MOST }
     }
 
+    async fn key_fields(&self) -> Result<Vec<String>> {
+        Ok(vec!["_id".to_owned()])
+    }
+
     async fn discover(&self) -> Result<Vec<ShardSpec>> {
         let client = self.connector.client().await?;
         let plan = Plan::make(&client, &self.selection, self.chunk_bytes).await?;

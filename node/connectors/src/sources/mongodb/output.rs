@@ -70,6 +70,8 @@ impl Output {
         });
         let (dictionary, value) = update.map(Converter::variant).unwrap_or_default();
         out.attach(&Details {
+            failure: None,
+            letter: None,
             update_dictionary: Bytes::copy_from_slice(dictionary),
             update: Bytes::copy_from_slice(value),
             looked_up: found.is_some(),

@@ -28,6 +28,7 @@ mod hyperloglog;
 mod key_reader;
 mod keyspace;
 mod link;
+mod look_up;
 mod object;
 mod output;
 mod position;
@@ -169,6 +170,28 @@ impl Source for Redis {
 
     async fn chunk(&self, _: &ShardSpec, part: u32, _: &[u8]) -> Result<Box<dyn ChunkReader>> {
         Ok(Box::new(Part { part, dumps: Arc::clone(&self.dumps) }))
+    }
+
+    async fn look_up(
+        &self,
+        collection: &str,
+        keys: &[String],
+        out: &mut BatchBuilder,
+    ) -> Result<bool> {
+        let server = self.describe().await?;
+        let text =
+            |key: &String| serde_json::from_str(key).unwrap_or_else(|_| key.clone()).into_bytes();
+        let keys = (!keys.is_empty()).then(|| keys.iter().map(text).collect::<Vec<_>>());
+        let primaries = match server.cluster {
+            true => cluster::primaries(&self.config, &self.known_nodes, keys.as_deref()).await?,
+            false => vec![(self.config.clone(), keys)],
+        };
+        for (config, keys) in primaries {
+            let primary =
+                look_up::Primary { config, major: server.major, is_in_cluster: server.cluster };
+            primary.look_up(collection, keys, out).await?;
+        }
+        Ok(true)
     }
 
     async fn check(&self) -> Vec<Check> {

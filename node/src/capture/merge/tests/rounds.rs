@@ -107,7 +107,7 @@ impl World {
             );
         }
         let page = Page { done: true, ..Page::default() };
-        self.merge.add_page(ReadPage { chunk, rows, page, memory: None });
+        self.merge.add_page(ReadPage { read: None, chunk, rows, page, memory: None });
         self.merge.release(|_| true).unwrap();
     }
 

@@ -97,6 +97,7 @@ fn start(source: Flaky, lanes: usize, progress: &Progress) -> Chunks {
         "name = \"e\"\n[source]\nkind = \"flaky\"\n[snapshot]\nchunks-in-flight = {lanes}\n"
     );
     let job = Job {
+        transforms: Arc::default(),
         schemas: Arc::default(),
         control: None,
         name: "e".to_owned(),

@@ -172,7 +172,7 @@ impl ShardLog {
     ) -> Result<()> {
         let batch = frame.decode()?;
         for (change, sequence) in batch.changes.iter().zip(frame.first().0..) {
-            if sequence <= after.0 || change.operation() == Operation::Gap {
+            if sequence <= after.0 || change.operation() == Operation::Gap || batch.letters {
                 continue;
             }
             let collection = batch.collection(change)?;

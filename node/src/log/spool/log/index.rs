@@ -153,7 +153,7 @@ struct RowWriter<'a> {
 impl RowWriter<'_> {
     /// Stores or deletes the row of a change's key; with `sequence`, the row holds that, too.
     fn put(&mut self, index: Index, change: Pending<'_>, sequence: Option<Sequence>) {
-        if change.operation == Operation::Gap {
+        if matches!(change.operation, Operation::Gap | Operation::Letter) {
             return;
         }
         let row_key = Key::Last(self.shard, change.collection, change.key).encode();
@@ -163,6 +163,7 @@ impl RowWriter<'_> {
         let row = &mut self.row;
         match index.kept {
             Kept::Rounds => write_round(index.round, sequence, change.content_hash, row),
+            Kept::Documents if change.operation == Operation::Untransformed => row.clear(),
             Kept::Documents => write_document(sequence, change.dictionary, change.document, row),
         }
         self.write.put(row_key, row);
@@ -199,7 +200,9 @@ fn resolve<'a>(batch: &'a ChangeBatch, change: &'a Change) -> Result<Pending<'a>
 /// Marks all keys in a batch as unknown.
 fn mark_unknown(shard: ShardId, frame: &Frame, write: &mut WriteBatch) -> Result<()> {
     let batch = frame.decode()?;
-    for change in batch.changes.iter().filter(|it| it.operation() != Operation::Gap) {
+    for change in
+        batch.changes.iter().filter(|it| it.operation() != Operation::Gap && !batch.letters)
+    {
         let change = resolve(&batch, change)?;
         write.put(Key::Last(shard, change.collection, change.key).encode(), []);
         write.put(Key::Unknown(shard, change.collection, change.key).encode(), []);

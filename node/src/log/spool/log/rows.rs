@@ -131,6 +131,13 @@ impl ShardLog {
         found.map(|bytes| read_row(bytes).ok_or_else(damaged)).transpose()
     }
 
+    /// Whether the index has a row for this key.
+    pub(crate) fn has_key(&self, collection: &str, key: &[u8]) -> Result<bool> {
+        let spool = self.spool()?;
+        let found = spool.db.get_pinned(Key::Last(self.shard, collection, key).encode());
+        found.map(|row| row.is_some()).map_err(|error| damaged().because(error))
+    }
+
     /// The next `most` keys after this one, in order.
     pub fn keys_after(
         &self,

@@ -79,7 +79,15 @@ pub(super) fn records(
     for Seen { range, found, later, .. } in scan.shards.into_values() {
         let (name, counts) = (&range.name, range.counts.clone().unwrap_or_default());
         let found: u64 = found.iter().map(|bits| u64::from(bits.count_ones())).sum();
-        let lacks = (counts.changes() - counts.gaps).saturating_sub(found);
+        let parked = manifest
+            .parked()
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter(|it| **it > range.after)
+            .count() as u64;
+        let lacks =
+            (counts.changes() - counts.gaps - counts.letters).saturating_sub(found + parked);
         (all, missing) = (all + found, missing + lacks);
         damage.extend(
             (later > 0).then(|| format!("{later} records of shard {name} are of a later window")),

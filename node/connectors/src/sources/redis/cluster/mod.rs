@@ -74,6 +74,22 @@ async fn nodes(config: &RedisConfig, known_nodes: &KnownNodes) -> Result<Vec<Nod
     Err(why.unwrap_or_else(|| Error::new(ErrorKind::Config, "[source]: endpoint names no server")))
 }
 
+/// The settings for each primary, with those of `keys` that are in its slots.
+pub(super) async fn primaries(
+    config: &RedisConfig,
+    known_nodes: &KnownNodes,
+    keys: Option<&[Vec<u8>]>,
+) -> Result<Vec<(RedisConfig, Option<Vec<Vec<u8>>>)>> {
+    let primaries =
+        nodes(config, known_nodes).await?.into_iter().filter(|it| it.role == Role::Primary);
+    let own = |node: &Node, keys: &[Vec<u8>]| {
+        keys.iter().filter(|it| node.slots.contains(slot_of(it))).cloned().collect()
+    };
+    Ok(primaries
+        .map(|node| (config.at(&node.address), keys.map(|keys| own(&node, keys))))
+        .collect())
+}
+
 /// The number of keys of all primaries.
 pub(super) async fn count_keys(config: &RedisConfig, known_nodes: &KnownNodes) -> Result<u64> {
     let mut keys = 0;
