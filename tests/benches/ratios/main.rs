@@ -29,9 +29,27 @@ use crate::report::Report;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// All rows, in the order in which they run.
-const ROWS: [&str; 19] = [
-    "SPOOL", "P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13",
-    "P15", "SCHEMA", "WINDOW", "TLS", "COST",
+const ROWS: [&str; 20] = [
+    "SPOOL",
+    "P1",
+    "P2",
+    "P3",
+    "P4",
+    "P5",
+    "P6",
+    "P7",
+    "P8",
+    "P9",
+    "P10",
+    "P11",
+    "P12",
+    "P13",
+    "P15",
+    "SCHEMA",
+    "WINDOW",
+    "TRANSFORM",
+    "TLS",
+    "COST",
 ];
 
 /// Compares Tidegate with the bare parts it is made of.
@@ -142,6 +160,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
         "P15" => Box::pin(rows::mongodb::run(bench)).await,
         "SCHEMA" => rows::schema::run(bench).await,
         "WINDOW" => rows::windows::run(bench).await,
+        "TRANSFORM" => rows::transforms::run(bench).await,
         "TLS" => rows::tls::run(bench).await,
         "COST" => rows::cost::run(bench).await,
         other => Err(format!("there is no row {other}").into()),

@@ -17,4 +17,5 @@ pub(crate) mod shards;
 pub(crate) mod size;
 pub(crate) mod spool;
 pub(crate) mod tls;
+pub(crate) mod transforms;
 pub(crate) mod windows;
