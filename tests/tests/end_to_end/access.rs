@@ -42,6 +42,18 @@ impl Caller<'_> {
     }
 }
 
+/// The last file that was applied is that of the export `other`.
+fn rows_are_for_readers(operator: &Caller<'_>, reader_of_orders: &Caller<'_>) {
+    let file = operator.cluster.folder().join("export.toml");
+    let trial = ["transform", "try", "-f", file.to_str().unwrap()];
+    operator.succeeds(&["dlq", "list", "other"]);
+    for command in [&["dlq", "show", "other", "1"][..], &["dlq", "export", "other"], &trial] {
+        operator.is_refused(command, "may not read the feed");
+    }
+    reader_of_orders.succeeds(&["dlq", "export", "orders"]);
+    reader_of_orders.is_refused(&["dlq", "export", "other"], "may not read the feed");
+}
+
 /// Three nodes that were invited. Each kind of caller may do what it was given, and nothing else; a
 /// revoked token ends its feed.
 #[tokio::test(flavor = "multi_thread")]
@@ -76,6 +88,7 @@ async fn callers_may_do_what_they_were_given() {
     run_ok(&cluster, &["access", "grant", "stranger", "--role", "operator"]);
     stranger.succeeds(&["export", "pause", "other"]);
     stranger.is_refused(&["access", "list"], "needs the role admin");
+    rows_are_for_readers(&stranger, &reader);
     run_ok(&cluster, &["access", "revoke", "stranger"]);
     stranger.is_refused(&["status"], "was revoked");
     run_ok(&cluster, &["access", "revoke", "viewer"]);

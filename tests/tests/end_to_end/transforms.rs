@@ -9,7 +9,7 @@ use tidegate_tests::postgres::Postgres;
 use tidegate_tests::redis_server::RedisServer;
 
 use crate::every_sink::{COLLECTION, EXPORT, jsonl_lines};
-use crate::stage::assert_refused;
+use crate::stage::{assert_refused, run_ok};
 
 const FILTER: &str = r#"
 [[transform]]
@@ -117,6 +117,33 @@ async fn transforms_are_tried_planned_changed_and_written_again() {
     assert_ne!(tried["version"], version());
     let hashed = format!("{routed}\nhash = ['$key']\nsecret = 'sixteen characters or more'");
     assert_refused(&shop.run(&["apply", "--yes", "--force"], &hashed), 3, &["keys"]);
+}
+
+/// A page may have a row from when it still passed, and gives way only to a change of its key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_key_index_spares_deletes_but_not_during_a_snapshot() {
+    let _lock = cluster_lock().await;
+    let (store, cluster) = tokio::join!(Documents::start(), Cluster::start(1));
+    let write = async |key: &str, total| {
+        store.write(COLLECTION, [order((key, total, "paid"))]).await.unwrap()
+    };
+    let rows = (0..2000).map(|number| order((&format!("k{number}"), 20.0, "paid")));
+    store.write(COLLECTION, rows).await.unwrap();
+    let (files, endpoint) = (cluster.folder().join("files"), store.endpoint());
+    cluster.apply(&format!(
+        "name = '{EXPORT}'\n[source]\nkind = 'embedded'\nendpoint = '{endpoint}'\nshards = 1\n{FILTER}\
+         [snapshot]\nrows-per-second = 1\n[index]\nnovelty = true\n[[sink]]\nkind = 'jsonl'\npath = {files:?}"
+    ));
+    let has = |key: &str| jsonl_lines(&files).iter().any(|it| it["key"] == key);
+    cluster.until("the snapshot has begun", |it| it.captured(EXPORT) > 0).await;
+    write("during", 1.0).await;
+    cluster.until("its delete arrives", |_| has("during")).await;
+    run_ok(&cluster, &["export", "rate", EXPORT, "--rows", "0"]);
+    cluster.until("the snapshot is over", |it| it.shards(EXPORT)[0]["state"] == "streaming").await;
+    write("after", 1.0).await;
+    write("last", 20.0).await;
+    cluster.until("the last arrives", |_| has("last")).await;
+    assert!(!has("after"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

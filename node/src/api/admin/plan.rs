@@ -104,7 +104,7 @@ pub(super) async fn plan(control: &Control, text: &str) -> Result<PlanResponse> 
     }
     let mut checks = checks(text).await?;
     checks.extend(claims(control, text).await?);
-    if checks.iter().all(|check| check.passed) {
+    if checks.iter().all(|check| check.passed || !check.name.starts_with("source")) {
         let found = transforms::checks(&ExportSpec::parse(text)?).await;
         checks.extend(found.unwrap_or_else(|error| vec![failed("transforms", &error.to_string())]));
     }

@@ -91,3 +91,13 @@ fn a_purge_waits_for_the_sink_and_frees_what_waited() {
     world.apply(put("orders", &["lake"], world.state.export(5).unwrap().version));
     assert_eq!(letters(&world), []);
 }
+
+#[test]
+fn whether_an_export_parks_is_decided_when_it_is_created() {
+    let mut world = World::running();
+    for (name, replaces, parks) in [("orders", 5, false), ("new", 0, true)] {
+        let Kind::ExportPut(put) = put(name, &["lake"], replaces) else { unreachable!() };
+        world.created(Kind::ExportPut(ExportPut { parks: true, ..put }));
+        assert_eq!(world.state.export_named(name).unwrap().parks, parks);
+    }
+}
