@@ -223,6 +223,9 @@ async fn a_hidden_value_is_in_no_file_log_or_answer() {
     for sink in HISTORIES.into_iter().chain(STATES) {
         assert_eq!(sinks.rows(&cluster, sink).len(), 100 + 2 - 2 - 2, "{sink}");
     }
+    // `transform try` is there to show what is dropped.
+    let (tried, dropped) = (doc! { "_id": format!("{HIDDEN}-key-50") }, doc! { "password": 1 });
+    orders.update_one(tried, doc! { "$unset": dropped }).await.unwrap();
     assert_answers_hide(&cluster).await;
     run_redis(&cluster).await;
     for folder in ["lake", "files", "tables", "history", "redis"] {

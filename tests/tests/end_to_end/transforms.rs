@@ -129,6 +129,8 @@ async fn the_key_index_spares_deletes_but_not_during_a_snapshot() {
     };
     let rows = (0..2000).map(|number| order((&format!("k{number}"), 20.0, "paid")));
     store.write(COLLECTION, rows).await.unwrap();
+    write("during", 2.0).await;
+    write("after", 2.0).await;
     let (files, endpoint) = (cluster.folder().join("files"), store.endpoint());
     cluster.apply(&format!(
         "name = '{EXPORT}'\n[source]\nkind = 'embedded'\nendpoint = '{endpoint}'\nshards = 1\n{FILTER}\
