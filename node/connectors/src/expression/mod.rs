@@ -4,7 +4,7 @@
 //!   text ── scan ── the crate `cel` ── compile ── evaluate, on a document in place
 //! ```
 //!
-//! The crate parses. Evaluation is ours, for exact [`number`]s and a limit of steps.
+//! The crate parses. Evaluation is ours, for exact `number`s and a limit of steps.
 //! `deploy/transforms.md` lists the functions, and where this differs from the specification.
 #![allow(clippy::wildcard_enum_match_arm, reason = "most operators take few of the ten types")]
 

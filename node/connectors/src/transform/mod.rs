@@ -4,9 +4,9 @@
 //!   source ── where, route ── derive ── times, ids ── mask, hash, tokenise ── keep, drop, rename ── spool
 //! ```
 //!
-//! They run once, on the source's node, so all sinks and feeds get the same changes. All [`table`]s that
-//! name a collection are joined into its [`rules`]; every path and expression refers to the row as the
-//! source has it. [`changes`] decides what becomes of a change, and [`rewrite`] of a document.
+//! They run once, on the source's node, so all sinks and feeds get the same changes. All `table`s that
+//! name a collection are joined into its `rules`; every path and expression refers to the row as the
+//! source has it. `changes` decides what becomes of a change, and `rewrite` of a document.
 
 mod canonical;
 mod changes;

@@ -2,7 +2,7 @@
 //!
 //! One task per shard fetches batches from this node's spool or another's, filters them, and hands
 //! them to the call's response stream as long as there is credit. A batch that no filter changes is
-//! sent as it is stored. A [`member`] of a durable subscription runs such tasks for its [`share`] of the
+//! sent as it is stored. A `member` of a durable subscription runs such tasks for its `share` of the
 //! shards.
 
 mod condition;
