@@ -8,6 +8,7 @@
 
 mod base64;
 mod builder;
+mod copies;
 mod decode;
 mod dictionary;
 mod encode;
@@ -103,7 +104,7 @@ impl Value {
 
     /// The canonical form of `unscaled × 10^-scale`.
     fn fixed(mut unscaled: i128, mut scale: u8) -> Self {
-        while scale > 0 && unscaled % 10 == 0 {
+        while scale > 0 && ends_in_zero(unscaled) {
             unscaled /= 10;
             scale -= 1;
         }
@@ -112,6 +113,13 @@ impl Value {
             _ => Self::Decimal { unscaled, scale },
         }
     }
+}
+
+/// Whether the last digit of `number` is 0. Dividing 128 bits takes a call, and most numbers have 64.
+#[inline]
+#[must_use]
+pub fn ends_in_zero(number: i128) -> bool {
+    i64::try_from(number).map_or_else(|_| number % 10 == 0, |short| short % 10 == 0)
 }
 
 /// A document encoded as Variant.

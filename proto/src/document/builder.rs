@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use super::copies::Copies;
 use super::encode::{Plain, Writer, dictionary, push_array_head, push_object_head};
-use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, Encoded, NAMES_BYTES_MAX, Value};
+use super::reader::has_members;
+use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, Encoded, NAMES_BYTES_MAX, Part, Value};
 
 /// Buffers that have grown beyond this many bytes are not kept for the next document.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -14,7 +16,9 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 /// Each value is added with its field's name, which is ignored unless an object is open.
 #[derive(Debug, Default)]
 pub struct Builder {
+    /// The encodings of scalars and of copies.
     scalars: Writer<'static>,
+    copies: Copies,
     /// The values in the order in which they were added.
     items: Vec<Item>,
     /// The indexes of the arrays and objects that are open.
@@ -41,6 +45,8 @@ struct Item {
 enum Kind {
     /// With its place in [`Builder::scalars`].
     Scalar(Range<usize>),
+    /// An array or object of another document, likewise.
+    Copy(Range<usize>),
     Array,
     Object,
 }
@@ -50,6 +56,15 @@ enum Kind {
 struct Names {
     text: String,
     places: Vec<Range<usize>>,
+}
+
+impl Names {
+    /// Returns its index.
+    fn push(&mut self, name: &str) -> usize {
+        self.places.push(self.text.len()..self.text.len() + name.len());
+        self.text.push_str(name);
+        self.places.len() - 1
+    }
 }
 
 /// Of the arrays and objects that are being written, the innermost last.
@@ -69,6 +84,7 @@ impl Builder {
             *self = Self::default();
         }
         self.scalars.out.clear();
+        self.copies.clear();
         self.items.clear();
         self.open.clear();
         self.names.text.clear();
@@ -81,11 +97,18 @@ impl Builder {
         self.scalar(name, |writer| writer.plain(value))
     }
 
-    /// Adds a scalar of a document in canonical form: [`Member::bytes`](super::Member::bytes).
-    pub fn encoded_scalar(&mut self, name: &str, bytes: &[u8]) {
+    /// Adds a value of a document in canonical form, without decoding it. All such values must be from
+    /// the same document.
+    pub fn copy(&mut self, name: &str, part: Part<'_>) -> Result<(), DocumentError> {
         let start = self.scalars.out.len();
-        self.scalars.out.extend_from_slice(bytes);
-        self.add(name, Kind::Scalar(start..self.scalars.out.len()));
+        self.scalars.out.extend_from_slice(part.bytes());
+        let place = start..self.scalars.out.len();
+        if !has_members(part.bytes()) {
+            self.add(name, Kind::Scalar(place));
+            return Ok(());
+        }
+        self.add(name, Kind::Copy(place));
+        self.copies.note(part, (start, self.open.len() + 1), |name| self.names.push(name))
     }
 
     /// Adds any value.
@@ -124,12 +147,18 @@ impl Builder {
     /// document. Panics if there is no value, or if it is still open.
     pub fn finish(&mut self) -> Result<(), DocumentError> {
         assert!(self.open.is_empty(), "arrays and objects are closed");
-        if self.names.text.len() > NAMES_BYTES_MAX {
+        if self.names.text.len() + self.copies.name_bytes > NAMES_BYTES_MAX {
             return Err(DocumentError::TooManyNames);
         }
         if self.names != self.known || self.encoded.dictionary.is_empty() {
             self.make_dictionary();
         }
+        let places = self.items.iter_mut().filter_map(|item| match &mut item.kind {
+            Kind::Copy(place) => Some(place),
+            Kind::Scalar(_) | Kind::Array | Kind::Object => None,
+        });
+        let names = (&self.encoded.dictionary[..], &self.ids[..]);
+        self.copies.renumber(names, &mut self.scalars.out, places)?;
         self.encoded.value.clear();
         self.write(0);
         let bytes = self.encoded.dictionary.len() + self.encoded.value.len();
@@ -169,11 +198,9 @@ impl Builder {
     }
 
     fn add(&mut self, name: &str, kind: Kind) {
-        let Names { text, places } = &mut self.names;
-        self.items.push(Item { name: places.len(), next: self.items.len() + 1, kind });
+        self.items.push(Item { name: self.names.places.len(), next: self.items.len() + 1, kind });
         if self.open.last().is_some_and(|parent| self.items[*parent].kind == Kind::Object) {
-            places.push(text.len()..text.len() + name.len());
-            text.push_str(name);
+            self.names.push(name);
         }
     }
 
@@ -190,7 +217,7 @@ impl Builder {
 
     fn write(&mut self, index: usize) {
         match &self.items[index].kind {
-            Kind::Scalar(place) => {
+            Kind::Scalar(place) | Kind::Copy(place) => {
                 self.encoded.value.extend_from_slice(&self.scalars.out[place.clone()]);
             }
             Kind::Array => self.write_members(index, false),

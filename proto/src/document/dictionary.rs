@@ -19,7 +19,8 @@ pub struct Dictionary<'a> {
     pub count: usize,
     /// The names are sorted and distinct.
     pub sorted: bool,
-    pub(super) length: usize,
+    /// Its encoding.
+    pub(super) bytes: &'a [u8],
     /// 0, and the offset at which each name ends, as numbers of `width` bytes.
     ends: &'a [u8],
     width: u8,
@@ -43,7 +44,7 @@ impl<'a> Dictionary<'a> {
         let sorted = head & 0x10 != 0;
         let names = utf8(names)?;
         let is_plain = is_plain(names);
-        let dictionary = Self { count, sorted, length: bytes.len(), ends, width, names, is_plain };
+        let dictionary = Self { count, sorted, bytes, ends, width, names, is_plain };
         if dictionary.end(0)? != 0 || dictionary.end(count)? != names.len() {
             return Err(DocumentError::Corrupt("the dictionary's names do not end where it ends"));
         }

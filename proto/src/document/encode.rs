@@ -142,7 +142,8 @@ pub(super) fn dictionary(names: &[&str]) -> Vec<u8> {
 
 #[derive(Debug, Default)]
 pub(super) struct Writer<'a> {
-    names: &'a [&'a str],
+    /// The dictionary, sorted.
+    pub(super) names: &'a [&'a str],
     pub(super) out: Vec<u8>,
 }
 

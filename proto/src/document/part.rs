@@ -9,7 +9,7 @@ use super::{DocumentError, Value, json};
 /// copy; decodes only what is requested.
 #[derive(Clone, Copy, Debug)]
 pub struct Part<'a> {
-    names: Dictionary<'a>,
+    pub(super) names: Dictionary<'a>,
     bytes: &'a [u8],
 }
 

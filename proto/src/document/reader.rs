@@ -6,7 +6,7 @@
 //! of the document.
 
 use super::dictionary::{Dictionary, UNNAMED, number, search};
-use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, NAMES_BYTES_MAX, TIMESTAMP_MICROS};
+use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, NAMES_BYTES_MAX, Part, TIMESTAMP_MICROS};
 use crate::decimal::DIGITS_MAX;
 
 type Result<T> = std::result::Result<T, DocumentError>;
@@ -92,7 +92,7 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Returns a reader, and the document's outermost value.
     pub fn open(dictionary: Dictionary<'a>, value: &'a [u8]) -> Result<(Self, Node<'a>)> {
-        let bytes = dictionary.length + value.len();
+        let bytes = dictionary.bytes.len() + value.len();
         if bytes > BUILT_BYTES_MAX {
             return Err(DocumentError::TooLarge { bytes });
         }
@@ -180,6 +180,40 @@ impl<'a> Reader<'a> {
             return Ok(members.bytes.len());
         }
         Ok(left - self.left)
+    }
+
+    /// Calls `visit` for each field within `part`, which is `depth` values deep: with the offset of its id in
+    /// `part`, and that id. Scalars are neither read nor checked.
+    pub(super) fn ids_in(
+        part: Part<'a>,
+        depth: usize,
+        mut visit: impl FnMut(usize, usize) -> Result<()>,
+    ) -> Result<()> {
+        let (bytes, start) = (part.bytes(), part.bytes().as_ptr().addr());
+        let mut reader = Self { dictionary: part.names, left: bytes.len(), names_left: 0 };
+        reader.each_id(bytes, depth, &mut |address, id| visit(address - start, id))
+    }
+
+    fn each_id(
+        &mut self,
+        bytes: &'a [u8],
+        depth: usize,
+        visit: &mut impl FnMut(usize, usize) -> Result<()>,
+    ) -> Result<()> {
+        let (Node::Array(members) | Node::Object(members)) = self.node(bytes, depth)? else {
+            return Ok(());
+        };
+        for index in 0..members.count {
+            if members.id_width > 0 {
+                let at = members.ids + index * usize::from(members.id_width);
+                visit(bytes.as_ptr().addr() + at, members.id(index)?)?;
+            }
+            let member = members.from(index)?;
+            if has_members(member) {
+                self.each_id(member, depth + 1, visit)?;
+            }
+        }
+        Ok(())
     }
 
     /// To be called after all values were read.
@@ -310,6 +344,15 @@ impl<'a> Reader<'a> {
 }
 
 impl<'a> Members<'a> {
+    /// The encoding of the member at `index`, unchecked. Only for a document in canonical form, in which
+    /// each member ends where the next begins.
+    #[inline]
+    pub fn encoding(&self, index: usize) -> Result<&'a [u8]> {
+        let (from, after) = (self.from(index)?, self.from(index + 1)?);
+        let length = from.len().checked_sub(after.len()).filter(|length| *length > 0);
+        length.map(|length| &from[..length]).ok_or(OUT_OF_BOUNDS)
+    }
+
     #[inline]
     fn id(&self, index: usize) -> Result<usize> {
         let at = self.ids + index * usize::from(self.id_width);
@@ -325,6 +368,12 @@ impl<'a> Members<'a> {
         let bytes = start.and_then(|start| self.bytes.get(self.values + start..));
         if let Some(bytes) = bytes { Ok(bytes) } else { Err(OUT_OF_BOUNDS) }
     }
+}
+
+/// Whether the value at the start of `bytes` is an array or an object.
+#[inline]
+pub(super) fn has_members(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|head| head & 3 >= 2)
 }
 
 pub(super) const TRUNCATED: DocumentError = DocumentError::Corrupt("it ends early");

@@ -353,6 +353,33 @@ proptest! {
         prop_assert!(builder.has_repeated_names());
     }
 
+    /// The fields that are left out or added change the ids of names, also to and from two bytes.
+    #[test]
+    fn a_builder_copies_values_as_if_it_encoded_them(
+        (one, two) in (any_value(), any_value()),
+        (dropped, added) in (prop_oneof![0..3_usize, 200..300_usize], prop_oneof![0..3_usize, 200..300_usize]),
+    ) {
+        let nulls = |count, prefix: &str| {
+            Value::Object((0..count).map(|at| (format!("{prefix}{at}"), Value::Null)).collect())
+        };
+        let old = encode(&object(&[("1", one.clone()), ("2", two.clone()), ("3", nulls(dropped, "!"))]));
+        let (old, added) = (old.unwrap(), nulls(added, "#"));
+        let whole = Part::new(Dictionary::parse(&old.dictionary).unwrap(), &old.value);
+        let Node::Object(members) = whole.open().unwrap().1 else { panic!("it is an object") };
+        let new = object(&[("b", one), ("c", added.clone()), ("a", two)]);
+        let mut builder = Builder::default();
+        for _ in 0..2 {
+            builder.clear();
+            builder.open_object("").unwrap();
+            builder.copy("b", whole.inner(members.encoding(0).unwrap())).unwrap();
+            builder.value("c", &added).unwrap();
+            builder.copy("a", whole.inner(members.encoding(1).unwrap())).unwrap();
+            builder.close();
+            builder.finish().unwrap();
+            prop_assert_eq!(builder.encoded(), &encode(&new).unwrap());
+        }
+    }
+
     #[test]
     fn the_order_of_fields_does_not_matter(document in any_value()) {
         prop_assert_eq!(encode(&document), encode(&reversed(&document)));

@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering;
 
+use tidegate_proto::document::ends_in_zero;
 use tidegate_proto::{Decimal, Value};
 
 use super::Fault;
@@ -149,12 +150,14 @@ impl Number {
     }
 
     pub(super) fn to_value(self) -> Value {
-        match self {
-            Self::Double(number) => Value::Double(number),
-            Self::Exact { unscaled, scale } => match i64::try_from(unscaled) {
-                Ok(whole) if scale == 0 => Value::Int(whole),
-                Ok(_) | Err(_) => Value::number(&self.text()).unwrap_or(Value::Null),
-            },
+        let exact = match self {
+            Self::Double(number) => return Value::Double(number),
+            Self::Exact { unscaled, scale } => trimmed((unscaled, scale)),
+        };
+        match (i64::try_from(exact.0), u8::try_from(exact.1)) {
+            (Ok(whole), Ok(0)) => Value::Int(whole),
+            (Ok(_), Ok(scale @ ..=38)) => Value::Decimal { unscaled: exact.0, scale },
+            _ => Value::number(&self.text()).unwrap_or(Value::Null),
         }
     }
 }
@@ -174,7 +177,7 @@ fn aligned(one: (i128, i16), two: (i128, i16)) -> Option<(i128, i128, i16)> {
 }
 
 fn trimmed((mut unscaled, mut scale): (i128, i16)) -> (i128, i16) {
-    while scale > 0 && unscaled % 10 == 0 && unscaled != 0 {
+    while scale > 0 && unscaled != 0 && ends_in_zero(unscaled) {
         (unscaled, scale) = (unscaled / 10, scale - 1);
     }
     (unscaled, if unscaled == 0 { 0 } else { scale })

@@ -4,7 +4,7 @@ use tidegate_proto::document::{Builder, Member, Members, Node, Part, Plain, Read
 use tidegate_proto::{DocumentError, Value};
 
 use super::secret::Keys;
-use super::steps::{Found, Keeps, Step};
+use super::steps::{Found, Keeps, Rename, Step};
 use super::table::Hide;
 use crate::expression::Fault;
 
@@ -21,12 +21,12 @@ pub(super) enum Pass {
     Masking,
 }
 
-/// A field that gets another name. It is written after the others, and so replaces one of that name.
-struct Renamed<'a> {
-    name: &'a str,
-    to_top: bool,
+/// A value, and what is done to it.
+#[derive(Clone, Copy)]
+struct Work<'a> {
     member: Member<'a>,
     step: &'a Step,
+    /// Of the fields within it, only those with a step are kept.
     only_named: bool,
 }
 
@@ -36,7 +36,8 @@ pub(super) struct Rewriter<'a> {
     document: Part<'a>,
     reader: Reader<'a>,
     out: &'a mut Builder,
-    renamed: Vec<Renamed<'a>>,
+    /// These fields are written after the others, and so replace one that has their new name.
+    renamed: Vec<(&'a Rename, Work<'a>)>,
     /// How many arrays and objects are open.
     arrays: usize,
     objects: usize,
@@ -80,69 +81,48 @@ impl<'a> Rewriter<'a> {
         self.objects += 1;
         for index in 0..members.count {
             let name = self.reader.name(members, index)?;
-            let step = match above.find(name) {
-                Found::Step(step) => step,
-                Found::Inside => continue,
-                Found::None if only_named => continue,
-                Found::None | Found::Kept => {
+            match above.find(name) {
+                Found::Step(step) => {
                     let member = self.reader.member(members, index)?;
-                    self.copy(name, member)?;
-                    continue;
+                    self.field(name, Work { member, step, only_named })?;
                 }
-            };
-            let member = self.reader.member(members, index)?;
-            self.field(name, member, step, only_named)?;
+                Found::Inside => {}
+                Found::None if only_named => {}
+                Found::None | Found::Kept => self.copy(name, members.encoding(index)?)?,
+            }
         }
         while let Some(at) =
-            self.renamed[waiting..].iter().position(|it| self.objects == 1 || !it.to_top)
+            self.renamed[waiting..].iter().position(|(to, _)| self.objects == 1 || !to.to_top)
         {
-            let Renamed { name, member, step, only_named, .. } = self.renamed.remove(waiting + at);
-            self.value(name, member, step, only_named)?;
+            let (to, work) = self.renamed.remove(waiting + at);
+            self.value(&to.name, work)?;
         }
         self.objects -= 1;
         Ok(())
     }
 
-    fn field(
-        &mut self,
-        name: &str,
-        member: Member<'a>,
-        step: &'a Step,
-        only_named: bool,
-    ) -> Outcome {
-        let is_dropped = step.is_dropped || (only_named && step.keeps == Keeps::Unnamed);
-        let only_named = only_named && step.keeps == Keeps::Some;
+    fn field(&mut self, name: &str, mut work: Work<'a>) -> Outcome {
+        let step = work.step;
+        let is_dropped = step.is_dropped || (work.only_named && step.keeps == Keeps::Unnamed);
+        work.only_named &= step.keeps == Keeps::Some;
         match (self.pass, &step.rename) {
             (Pass::All | Pass::Hiding, _) if is_dropped => Ok(()),
-            (Pass::All, Some(rename)) if rename.to_top && self.arrays > 0 => {
+            (Pass::All, Some(to)) if to.to_top && self.arrays > 0 => {
                 Err(Unfit(format!("{} is in an array, and cannot move to the top", step.path)))
             }
-            (Pass::All, Some(rename)) => {
-                self.renamed.push(Renamed {
-                    name: &rename.name,
-                    to_top: rename.to_top,
-                    member,
-                    step,
-                    only_named,
-                });
+            (Pass::All, Some(to)) => {
+                self.renamed.push((to, work));
                 Ok(())
             }
             (Pass::All, None) if step.is_replaced => Ok(()),
-            (Pass::All | Pass::Hiding | Pass::Masking, _) => {
-                self.value(name, member, step, only_named)
-            }
+            (Pass::All | Pass::Hiding | Pass::Masking, _) => self.value(name, work),
         }
     }
 
-    fn value(
-        &mut self,
-        name: &str,
-        member: Member<'a>,
-        step: &'a Step,
-        only_named: bool,
-    ) -> Outcome {
+    fn value(&mut self, name: &str, work: Work<'a>) -> Outcome {
+        let Work { member, step, only_named } = work;
         if let Some(how) = step.hide {
-            return self.hide(name, member, step, how);
+            return self.hide(name, work, how);
         }
         let canonical = step.canonical.filter(|_| self.pass == Pass::All);
         if let (Node::Array(members), true) = (member.node, canonical.is_some() || !step.is_leaf())
@@ -151,7 +131,7 @@ impl<'a> Rewriter<'a> {
             self.arrays += 1;
             for index in 0..members.count {
                 let member = self.reader.member(&members, index)?;
-                self.value("", member, step, only_named)?;
+                self.value("", Work { member, ..work })?;
             }
             self.arrays -= 1;
             self.out.close();
@@ -163,12 +143,12 @@ impl<'a> Rewriter<'a> {
             self.fields(&members, step, only_named)?;
             self.out.close();
         } else if !only_named {
-            self.copy(name, member)?;
+            self.copy(name, member.bytes)?;
         }
         Ok(())
     }
 
-    fn hide(&mut self, name: &str, member: Member<'a>, step: &Step, how: Hide) -> Outcome {
+    fn hide(&mut self, name: &str, Work { member, step, .. }: Work<'a>, how: Hide) -> Outcome {
         let keys = self.keys.filter(|_| how != Hide::Mask && self.pass != Pass::Masking);
         let Some(keys) = keys.filter(|_| !matches!(member.node, Node::Null)) else {
             return Ok(match matches!(member.node, Node::String(_)) {
@@ -182,19 +162,7 @@ impl<'a> Rewriter<'a> {
         Ok(self.out.plain(name, Plain::String(&keys.hide(how, &value)?))?)
     }
 
-    fn copy(&mut self, name: &str, member: Member<'a>) -> Outcome {
-        let (Node::Array(members) | Node::Object(members)) = member.node else {
-            self.out.encoded_scalar(name, member.bytes);
-            return Ok(());
-        };
-        let is_object = matches!(member.node, Node::Object(_));
-        if is_object { self.out.open_object(name) } else { self.out.open_array(name) }?;
-        for index in 0..members.count {
-            let name = if is_object { self.reader.name(&members, index)? } else { "" };
-            let member = self.reader.member(&members, index)?;
-            self.copy(name, member)?;
-        }
-        self.out.close();
-        Ok(())
+    fn copy(&mut self, name: &str, encoding: &'a [u8]) -> Outcome {
+        Ok(self.out.copy(name, self.document.inner(encoding))?)
     }
 }
