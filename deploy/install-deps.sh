@@ -6,7 +6,8 @@ set -euo pipefail
 
 CACHE="${TIDEGATE_CACHE:-$HOME/.cache/tidegate}"
 SIMULATOR="amplify-dynamodb-simulator@2.9.30"
-KAFKA=4.4.0
+# The newest, and the one for tests that kill or freeze a broker: see deploy/sinks.md.
+KAFKA=(4.4.0 4.2.2)
 DEBEZIUM=3.6.1.Final
 AZURITE=3.35.0
 APICURIO=2.3.1.Final
@@ -193,7 +194,9 @@ install_packages
 check_rust
 install_dynamodb_local
 install_azurite
-install_jars kafka "$KAFKA" org.apache.kafka kafka_2.13
+for version in "${KAFKA[@]}"; do
+  install_jars kafka "$version" org.apache.kafka kafka_2.13
+done
 install_jars debezium "$DEBEZIUM" io.debezium debezium-embedded debezium-connector-mongodb
 install_apicurio
 install_python_packages py "${PYTHON_PACKAGES[@]}"

@@ -19,8 +19,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::ports::free_address;
 
-/// Where the install script puts the jars, below the home folder.
-const JARS: &str = ".cache/tidegate/servers/kafka=4.4.0";
+/// Where the install script puts the jars of each version, below the home folder.
+const JARS: &str = ".cache/tidegate/servers/kafka=";
+const NEWEST: &str = "4.4.0";
+/// The newest whose transactions survive a partition without a leader (KAFKA-20734).
+const SOUND: &str = "4.2.2";
 const CLUSTER_ID: &str = "dGlkZWdhdGUtdGVzdHMtMQ";
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,6 +45,8 @@ pub struct KafkaOptions {
     pub scram: Vec<String>,
     /// Uses Java's optimizing compiler, which takes a core for the first minute.
     pub optimized: bool,
+    /// The newest version. Do not kill or freeze it while it has transactions: it may lose them.
+    pub newest: bool,
 }
 
 /// A broker. Dropping it kills it.
@@ -120,7 +125,8 @@ impl Kafka {
     }
 
     fn java(&self, class: &str) -> Command {
-        let jars = std::env::home_dir().unwrap_or_default().join(JARS);
+        let version = if self.options.newest { NEWEST } else { SOUND };
+        let jars = std::env::home_dir().unwrap_or_default().join(format!("{JARS}{version}"));
         assert!(jars.exists(), "{} is missing; run deploy/install-deps.sh", jars.display());
         let log = || File::options().create(true).append(true).open(self.file("log"));
         let log = || log().expect("the folder exists");

@@ -40,7 +40,8 @@ struct Rounds {
 
 pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
     let settings = "log.segment.delete.delay.ms=0\nlog.initial.task.delay.ms=0\n".to_owned();
-    let options = KafkaOptions { optimized: true, settings, ..KafkaOptions::default() };
+    let options =
+        KafkaOptions { optimized: true, newest: true, settings, ..KafkaOptions::default() };
     let (broker, workload) =
         (Kafka::start(options).await, Workload::make(DOCUMENT_BYTES, CHANGES).await?);
     let (rounds, plain) = (Rounds { broker, topics: Cell::new(0) }, workload.uncompressed()?);

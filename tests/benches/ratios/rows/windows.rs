@@ -60,7 +60,7 @@ type Sample = (f64, u64, u64);
 pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
     for (kind, rate, lag) in &SINKS {
         let (mut rates, mut lags) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
-        let options = KafkaOptions { optimized: true, ..KafkaOptions::default() };
+        let options = KafkaOptions { optimized: true, newest: true, ..KafkaOptions::default() };
         let broker = if *kind == "kafka" { Some(Kafka::start(options).await) } else { None };
         for round in 0..bench.rounds {
             for side in [round % 2, 1 - round % 2] {

@@ -52,6 +52,12 @@ impl<'a> Case<'a> {
         self.broker.read(&self.topic(collection))
     }
 
+    async fn warns_of_version(&self) -> bool {
+        let checks = SinkSettings::check(&self.config).await;
+        assert!(checks.iter().all(|check| check.passed), "{checks:?}");
+        checks.iter().any(|check| check.detail.contains("KAFKA-20734"))
+    }
+
     /// Opens the sink, and commits `frame`.
     async fn deliver(&self, frame: &tidegate_proto::Frame) -> Result<Trial> {
         let mut opened = self.trial(&shard(1)).await?;
@@ -97,6 +103,6 @@ async fn deliver_patiently(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_once_keeps_the_contract() {
-    let broker = Kafka::start(KafkaOptions::default()).await;
+    let broker = Kafka::start(KafkaOptions { newest: true, ..KafkaOptions::default() }).await;
     keeps_the_contract(|| Case::new(&broker, "")).await;
 }

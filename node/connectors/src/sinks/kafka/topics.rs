@@ -78,6 +78,14 @@ impl<'a> Topics<'a> {
         Ok(policy.is_none_or(|it| it.contains("compact")))
     }
 
+    /// Whether the broker with this id knows the setting `name`, and the user may see that.
+    pub(super) fn broker_has(&self, id: i32, name: &str) -> Result<bool> {
+        let (admin, asked) = (Admin::new(self.config, &[])?, [ResourceSpecifier::Broker(id)]);
+        let found = block_on(admin.describe_configs(&asked, &self.options()));
+        let found = found.map_err(|error| explain("read the settings of a broker", &error))?;
+        Ok(found.iter().flatten().any(|settings| settings.get(name).is_some()))
+    }
+
     /// Returns all of `names`.
     pub(super) fn prepare_for_changes(
         &self,

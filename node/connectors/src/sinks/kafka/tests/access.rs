@@ -42,7 +42,7 @@ async fn each_way_to_log_in_works(secured: &Secured) {
     let logins = ["plain", "scram-sha-256", "SCRAM-SHA-512"].map(login);
     for case in logins.into_iter().chain([secured.certified("client")]) {
         let checks = SinkSettings::check(&case.config).await;
-        assert!(checks.len() == 2 && checks.iter().all(|check| check.passed), "{checks:?}");
+        assert!(checks.len() == 3 && checks.iter().all(|check| check.passed), "{checks:?}");
         case.deliver(&batch(1, 2)).await.unwrap();
         assert_eq!(case.read(&shard(1)).await, [1, 2]);
     }
@@ -131,6 +131,7 @@ impl Secured {
                 .into(),
             settings,
             optimized: false,
+            newest: true,
         };
         Self { broker: Kafka::start(options).await, with_login, with_certificate, folder }
     }

@@ -9,6 +9,7 @@ const WAIT: Duration = Duration::from_secs(30);
 #[tokio::test(flavor = "multi_thread")]
 async fn troubles_are_overcome_or_named() {
     let broker = Kafka::start(KafkaOptions::default()).await;
+    assert!(!Case::new(&broker, "").warns_of_version().await);
     a_checkpoint_behind_an_open_transaction_is_found(&broker).await;
     a_checkpoint_far_from_the_end_is_found(&broker).await;
     a_producer_that_is_no_newer_owner_does_not_end_the_writer(&broker).await;

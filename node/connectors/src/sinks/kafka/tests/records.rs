@@ -11,7 +11,9 @@ use crate::sinks::contract::batch_of;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_have_what_the_manual_says() {
-    let broker = Kafka::start(KafkaOptions::default()).await;
+    let broker = Kafka::start(KafkaOptions { newest: true, ..KafkaOptions::default() }).await;
+    assert!(Case::new(&broker, "").warns_of_version().await);
+    assert!(!Case::new(&broker, "delivery = 'at-least-once'").warns_of_version().await);
     a_change_has_key_value_and_headers(&broker).await;
     an_update_has_its_details(&broker).await;
     a_cloud_event_wraps_the_change(&broker).await;
