@@ -8,7 +8,7 @@ use crate::batch::{BatchBuilder, Stamp, Told};
 use crate::document::{Dictionary, Part};
 use crate::draft::Draft;
 use crate::frame::{Codec, Frame, FrameError};
-use crate::v1::{Change, ChangeBatch, Details, Failure, Letter, Rewound};
+use crate::v1::{Change, ChangeBatch, Details, Failure, Letter, Operation, Rewound};
 
 impl ChangeBatch {
     /// The name of the collection that `change` of this batch belongs to; empty for the mark of a
@@ -131,6 +131,14 @@ impl<'a> Documents<'a> {
         }
         let names = self.0.get(dictionary as usize).ok_or_else(|| missing("dictionary"))?;
         Ok(Some(Part::new(*names, value)))
+    }
+}
+
+impl Operation {
+    /// Whether it changes the row of a key, unlike the mark of a gap and the copy of a dead letter.
+    #[must_use]
+    pub fn is_of_key(self) -> bool {
+        !matches!(self, Self::Gap | Self::Letter)
     }
 }
 

@@ -473,6 +473,21 @@ impl Cluster {
         (0..self.nodes.len()).max_by_key(reads).expect("there are nodes")
     }
 
+    /// Whether `export` has shards, and each has a second copy in sync, so that a kill loses no spool.
+    #[must_use]
+    pub fn has_copies(&self, export: &str) -> bool {
+        let has_two = |shard: &Value| shard["in_sync"].as_array().is_some_and(|it| it.len() >= 2);
+        let shards = self.shards(export);
+        !shards.is_empty() && shards.iter().all(has_two)
+    }
+
+    /// Kills a node, and starts it again once the others have noticed.
+    pub async fn crash(&mut self, number: usize) {
+        self.kill(number).await;
+        self.until("the others notice", |it| it.up() < it.nodes.len()).await;
+        self.start_node(number);
+    }
+
     /// Polls until `done` returns true.
     ///
     /// # Panics

@@ -8,17 +8,21 @@ use tidegate_proto::v1::{Checkpoint, Shard, ShardId, SnapshotState};
 use tidegate_raft_store::State;
 
 use crate::cluster::Control;
+use crate::delivery::sink_watch::SinkWatch;
+use crate::roles::exports::Job;
 
-pub(super) fn surroundings(
-    control: &Control,
-    id: ShardId,
-    sink: &str,
-    has_windows: bool,
-) -> Surroundings {
-    let watch = Arc::new(Watch { control: control.clone(), id, sink: sink.to_owned() });
+pub(super) fn surroundings(writer: &SinkWatch, job: &Job) -> Surroundings {
+    let (control, id) = (&writer.context.control, writer.id);
+    let watch = Arc::new(Watch { control: control.clone(), id, sink: writer.sink.clone() });
     let ancestors = control.read(|state| ancestors(state, id));
-    let windows = has_windows.then(|| Arc::clone(&watch) as _);
-    Surroundings { ancestors, snapshot: Some(watch), windows, parks: false }
+    let windows = job.spec.window().map(|_| Arc::clone(&watch) as _);
+    Surroundings { ancestors, snapshot: Some(watch), windows, parks: parks(writer, job) }
+}
+
+/// Whether the sink parks what it refuses.
+pub(super) fn parks(writer: &SinkWatch, job: &Job) -> bool {
+    let by_default = |state: &State| state.export(writer.id.export_id).is_some_and(|it| it.parks);
+    job.spec.parks(&writer.sink).unwrap_or_else(|| writer.context.control.read(by_default))
 }
 
 fn ancestors(state: &State, id: ShardId) -> Vec<String> {

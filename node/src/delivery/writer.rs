@@ -8,7 +8,7 @@ use tidegate_connectors::delivery::stage::Stages;
 use tidegate_connectors::delivery::{self, Added, Delivered, Delivery, Parking};
 use tidegate_connectors::error::{Error, ErrorKind, Refusal, Result};
 use tidegate_connectors::memory::Account;
-use tidegate_connectors::sinks::{self, Opened, SinkConfig, SinkShard, Surroundings};
+use tidegate_connectors::sinks::{self, Opened, SinkConfig, SinkShard};
 use tidegate_proto::v1::ShardId;
 use tidegate_proto::{Frame, Sequence};
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ use crate::delivery::ledger::ClusterLedger;
 use crate::delivery::rejoin::Rejoin;
 use crate::delivery::sink_watch::{SLOW, SinkWatch};
 use crate::delivery::start::{Aim, open_fetch, start};
-use crate::delivery::surroundings::surroundings;
+use crate::delivery::surroundings::{parks, surroundings};
 use crate::log::checkpoint::Reporter;
 use crate::log::exchange::Fetch;
 use crate::roles::Context;
@@ -53,17 +53,6 @@ pub(crate) async fn run(
         }
     }
     Ok(())
-}
-
-/// Whether the sink parks what it refuses.
-fn parks(watch: &SinkWatch, job: &Job) -> bool {
-    let by_default = || {
-        watch
-            .context
-            .control
-            .read(|state| state.export(watch.id.export_id).is_some_and(|it| it.parks))
-    };
-    job.spec.parks(&watch.sink).unwrap_or_else(by_default)
 }
 
 /// Opens the sink, and the log after what that has. `None` if it is stopped first; a writer that only
@@ -144,11 +133,7 @@ fn delivery(watch: &SinkWatch, job: &Job, plain: Delivery) -> Delivery {
 async fn open(config: &SinkConfig, watch: &SinkWatch, job: &Job) -> Result<Opened> {
     let (target, has_windows) = (&target(watch, job)?, job.spec.window().is_some());
     let (settings, control) = (config.settings(), &watch.context.control);
-    let around = Surroundings {
-        parks: parks(watch, job),
-        ..surroundings(control, watch.id, &watch.sink, has_windows)
-    };
-    let opened = watch.wait_for(settings.open_in(target, around)).await?;
+    let opened = watch.wait_for(settings.open_in(target, surroundings(watch, job))).await?;
     let folder = if has_windows { settings.folder_of_windows() } else { settings.shared_folder() };
     if let Some(folder) = folder.filter(|_| opened.committed.is_none())
         && let Some(why) = strangers(control, &folder).await?.complaint(&folder)

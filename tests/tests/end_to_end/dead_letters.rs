@@ -99,11 +99,8 @@ fn places(history: &History) -> Vec<(&str, Vec<&Value>)> {
 }
 
 async fn restart(cluster: &mut Cluster, number: usize) {
-    cluster.kill(number).await;
-    cluster.until("the others notice", |it| it.up() == 2).await;
-    cluster.start_node(number);
-    let is_safe = |shard: &Value| shard["in_sync"].as_array().is_some_and(|it| it.len() >= 2);
-    cluster.until("it is back", |it| it.up() == 3 && it.shards(EXPORT).iter().all(is_safe)).await;
+    cluster.crash(number).await;
+    cluster.until("it is back", |it| it.up() == 3 && it.has_copies(EXPORT)).await;
 }
 
 fn rules(on_break: &str, each: &str) -> String {
@@ -202,8 +199,7 @@ async fn poison_is_parked_by_every_sink_and_arrives_once_and_in_order_when_it_is
     cluster.apply(&spec(&shop, &cluster, rules("null", "count == 0 ? 0 : total / count")));
     shop.write_others(1).await;
     shop.settle(&cluster).await;
-    let is_safe = |shard: &Value| shard["in_sync"].as_array().is_some_and(|it| it.len() >= 2);
-    cluster.until("a kill loses no spool", |it| it.shards(EXPORT).iter().all(is_safe)).await;
+    cluster.until("a kill loses no spool", |it| it.has_copies(EXPORT)).await;
     run_ok(&cluster, &["dlq", "replay", EXPORT, "--no-wait"]);
     shop.write(keys("first"), "").await;
     let busiest = cluster.busiest(EXPORT);

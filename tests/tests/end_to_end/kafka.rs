@@ -39,10 +39,7 @@ async fn a_consumer_sees_each_change_once_although_writers_are_killed() {
     for _ in 0..kills() {
         let before = cluster.shards(EXPORT);
         cluster.until("all shards deliver", |it| it.up() == 3 && have_moved(it, &before)).await;
-        let killed = cluster.busiest(EXPORT);
-        cluster.kill(killed).await;
-        cluster.until("the others notice", |it| it.up() == 2).await;
-        cluster.start_node(killed);
+        cluster.crash(cluster.busiest(EXPORT)).await;
     }
     broker.kill();
     broker.resume().await;
@@ -88,9 +85,12 @@ fn consume(broker: &Kafka) -> (State, u64) {
         };
         let change: Value = serde_json::from_str(&value).unwrap();
         let (shard, sequence) = (change["shard"].to_string(), change["sequence"].as_u64().unwrap());
+        let place = (shard.clone(), record.partition);
+        let before = last.insert(place.clone(), (sequence, record.offset));
         assert!(
-            last.insert((shard.clone(), record.partition), sequence) < Some(sequence),
-            "{value}"
+            before.is_none_or(|(earlier, _)| earlier < sequence),
+            "{place:?} has sequence {sequence} at offset {}, after {before:?}",
+            record.offset
         );
         sequences.entry(shard).or_default().push(sequence);
         if !change["document"].is_null() {

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use memchr::memmem;
 use mongodb::bson::{Document, doc};
-use serde_json::Value;
 use tidegate_tests::cluster::{Cluster, machine_lock};
 use tidegate_tests::mongodb_server::{Mongodb, NEWEST};
 use tidegate_tests::redis_server::RedisServer;
@@ -19,6 +18,7 @@ use crate::every_sink::{
 };
 use crate::followed::changes;
 use crate::stage::{hex, run_ok};
+use crate::windows::all_files;
 
 /// In every value and key that is hidden, and in some that are not.
 const HIDDEN: &str = "Zq7hidden";
@@ -48,11 +48,6 @@ fn search(bytes: &[u8]) -> BTreeSet<&'static str> {
     found
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let paths = std::fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path());
-    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
-}
-
 /// Returns whether it has [`OPEN`].
 fn assert_hidden(place: &str, bytes: &[u8]) -> bool {
     let found = search(bytes);
@@ -64,7 +59,7 @@ fn assert_hidden_below(folder: &Path) -> bool {
     let each = |path: &PathBuf| {
         assert_hidden(&path.to_string_lossy(), &std::fs::read(path).unwrap_or_default())
     };
-    files(folder).iter().filter(|path| each(path)).count() > 0
+    all_files(folder).iter().filter(|path| each(path)).count() > 0
 }
 
 fn order(number: i32) -> Document {
@@ -204,8 +199,7 @@ async fn a_hidden_value_is_in_no_file_log_or_answer() {
     settle(&cluster).await;
     sinks.database.query("ALTER TABLE orders ADD CHECK (document->>'note' <> 'refused')");
     change(&orders, 0).await;
-    let is_safe = |shard: &Value| shard["in_sync"].as_array().is_some_and(|it| it.len() >= 2);
-    cluster.until("a kill loses no spool", |it| it.shards(EXPORT).iter().all(is_safe)).await;
+    cluster.until("a kill loses no spool", |it| it.has_copies(EXPORT)).await;
     let busiest = cluster.busiest(EXPORT);
     cluster.kill(busiest).await;
     change(&orders, 20).await;
@@ -237,8 +231,8 @@ async fn a_hidden_value_is_in_no_file_log_or_answer() {
     assert!(assert_hidden_below(sinks.database.folder()));
     assert_hidden_below(&sinks.broker.data());
     assert!(assert_hidden("the topic", format!("{:?}", sinks.broker.read(TOPIC)).as_bytes()));
-    let searched =
-        [cluster.folder(), sinks.database.folder(), &sinks.broker.data()].map(|it| files(it).len());
+    let searched = [cluster.folder(), sinks.database.folder(), &sinks.broker.data()]
+        .map(|it| all_files(it).len());
     println!(
         "searched {searched:?} files of the nodes with their sinks, of PostgreSQL and of Kafka"
     );

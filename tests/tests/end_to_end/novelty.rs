@@ -31,8 +31,7 @@ async fn every_change_says_whether_it_is_new_an_update_or_a_duplicate() {
         move |_: &Cluster| changes(followed).len() == count
     };
     stage.cluster.until("all rows are there", brought(all)).await;
-    let in_sync = |it: &Cluster| it.shards(EXPORT)[0]["in_sync"].as_array().map(Vec::len) > Some(1);
-    stage.cluster.until("there is a copy", in_sync).await;
+    stage.cluster.until("there is a copy", |it| it.has_copies(EXPORT)).await;
 
     let owner = stage.cluster.busiest(EXPORT);
     stage.cluster.kill(owner).await;

@@ -53,10 +53,7 @@ async fn a_redis_arrives_complete_although_it_and_its_owner_are_killed() {
     let stop = Arc::new(AtomicBool::new(false));
     let writing = tokio::spawn(write(server.client().await, Arc::clone(&stop)));
     cluster.apply(&spec(&cluster, &server));
-    let in_sync = |it: &Cluster| {
-        let shards = it.shards(EXPORT);
-        shards.first().is_some_and(|it| it["in_sync"].as_array().map_or(0, Vec::len) >= 2)
-    };
+    let in_sync = |it: &Cluster| it.has_copies(EXPORT);
     cluster.until("the spool has two copies in sync", in_sync).await;
     let captured = |it: &Cluster| it.captured(EXPORT);
     cluster.until("all rows and some changes are captured", |it| captured(it) > 10_000).await;

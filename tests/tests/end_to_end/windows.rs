@@ -87,13 +87,18 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-/// Those with this extension below `folder`, in order.
-pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for path in std::fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path()) {
-        found.extend(files(&path, extension));
-        found.extend(path.extension().is_some_and(|it| it == extension).then_some(path));
-    }
+/// All below `folder`, in order.
+pub(crate) fn all_files(folder: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path());
+    let mut found: Vec<_> =
+        paths.flat_map(|path| if path.is_dir() { all_files(&path) } else { vec![path] }).collect();
     found.sort();
+    found
+}
+
+/// Those of them with this extension.
+pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut found = all_files(folder);
+    found.retain(|path| path.extension().is_some_and(|it| it == extension));
     found
 }

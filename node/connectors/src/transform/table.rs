@@ -203,13 +203,7 @@ impl Table {
     }
 
     pub(super) fn is_for(&self, collection: &str) -> bool {
-        let mut parts = self.collection.split('*');
-        let (first, last) = (parts.next().unwrap_or_default(), parts.next_back());
-        let Some(last) = last else { return collection == first };
-        let middle = collection.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-        middle
-            .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)))
-            .is_some()
+        kit::matches(&self.collection, collection)
     }
 }
 

@@ -53,15 +53,8 @@ fn leader(cluster: &Cluster) -> usize {
 /// Waits until two more windows are published, and a kill would lose no spool.
 pub(super) async fn recover(cluster: &Cluster, sinks: usize) {
     let before = list(cluster).last().map_or(0, number);
-    let is_safe = |shard: &Value| shard["in_sync"].as_array().is_some_and(|it| it.len() >= 2);
-    let is_well = |it: &Cluster| it.up() == 3 && it.shards(EXPORT).iter().all(is_safe);
+    let is_well = |it: &Cluster| it.up() == 3 && it.has_copies(EXPORT);
     cluster.until("windows go on", |it| published(it, sinks) >= before + 2 && is_well(it)).await;
-}
-
-pub(super) async fn restart(cluster: &mut Cluster, number: usize) {
-    cluster.kill(number).await;
-    cluster.until("the others notice", |it| it.up() == 2).await;
-    cluster.start_node(number);
 }
 
 /// The leader cuts, and the first shard's writer publishes.
@@ -72,7 +65,7 @@ async fn fault(cluster: &mut Cluster, round: usize) -> &'static str {
         |index: usize| format!("{EXPORT}/{}", live[index % live.len()]["name"].as_str().unwrap());
     match round % 4 {
         0 => {
-            restart(cluster, leader(cluster)).await;
+            cluster.crash(leader(cluster)).await;
             "kills of the leader"
         }
         1 => {
@@ -101,7 +94,7 @@ async fn fault(cluster: &mut Cluster, round: usize) -> &'static str {
             "freezes"
         }
         _ => {
-            restart(cluster, node(&shards[0]["sinks"][round / 4 % SINKS]["writer"])).await;
+            cluster.crash(node(&shards[0]["sinks"][round / 4 % SINKS]["writer"])).await;
             "kills of a committer"
         }
     }
@@ -271,7 +264,7 @@ async fn no_window_parts_a_transaction_of_mongodb() {
         cluster.until("there are windows", |it| published(it, 1) >= 5).await;
         recover(&cluster, 1).await;
         let reader = cluster.busiest(EXPORT);
-        restart(&mut cluster, reader).await;
+        cluster.crash(reader).await;
         recover(&cluster, 1).await;
     };
     beside(async || ledger.run(&commit, &stop).await, disturb, &stop);

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use tidegate_tests::cluster::{Cluster, machine_lock};
 use tidegate_tests::documents::Documents;
 
-use super::bank::{commit, follow, recover, restart};
+use super::bank::{commit, follow, recover};
 use super::ledger::{Accounts, Ledger};
 use super::targets::{self, SINKS, Targets};
 use super::{EXPORT, assert_verifies, beside, count, cut, embedded, list, number, spec};
@@ -26,7 +26,7 @@ async fn every_window_in_every_sink_has_the_rows_that_pass() {
     let disturb = async {
         recover(&cluster, SINKS).await;
         let busiest = cluster.busiest(EXPORT);
-        restart(&mut cluster, busiest).await;
+        cluster.crash(busiest).await;
         recover(&cluster, SINKS).await;
     };
     beside(async || ledger.run(&commit, &stop).await, disturb, &stop);

@@ -38,10 +38,9 @@ async fn assert_promises(
     ledger.transfer(commit).await;
     cluster.apply(&spec(source, Some("every = '1s'"), &sink));
     let disturb = async {
-        let is_safe = |it: &Cluster| {
-            it.shards(EXPORT)[0]["in_sync"].as_array().is_some_and(|it| it.len() >= 2)
-        };
-        cluster.until("there are windows", |it| published(it, 1) >= 4 && is_safe(it)).await;
+        cluster
+            .until("there are windows", |it| published(it, 1) >= 4 && it.has_copies(EXPORT))
+            .await;
         let (reader, before) = (cluster.busiest(EXPORT), published(cluster, 1));
         cluster.kill(reader).await;
         cluster.until("windows go on", |it| published(it, 1) >= before + 4).await;

@@ -6,10 +6,11 @@ use tidegate_proto::v1::Check;
 use super::client::Client;
 use super::oplog::Oplog;
 use super::pipeline::Pipeline;
-use super::selection::{Selection, matches};
+use super::selection::Selection;
 use super::{Mongodb, catalog};
 use crate::bson::Document;
 use crate::error::Result;
+use crate::kit::matches;
 
 /// A shorter oplog does not last through a night.
 const WINDOW_HOURS_MIN: f64 = 24.0;

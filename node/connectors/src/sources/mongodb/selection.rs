@@ -6,6 +6,7 @@ use mongodb::bson::{RawArrayBuf, RawDocumentBuf, rawdoc};
 
 use super::config::{INTERNAL, MongodbConfig};
 use crate::bson::{DEPLOYMENT, namespace};
+use crate::kit::matches;
 
 /// MongoDB's own collections, and those that it fills and then renames.
 const HIDDEN: [&str; 5] =
@@ -81,14 +82,6 @@ impl Selection {
         let never = rawdoc! { "clusterTime": null };
         Some(rawdoc! { "$match": { "$or": [selected, others, never] } })
     }
-}
-
-pub(super) fn matches(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(rest) = name.strip_prefix(parts.next().unwrap_or_default()) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
-    let rest = parts.try_fold(rest, |rest, part| rest.split_once(part).map(|(_, after)| after));
-    rest.is_some_and(|rest| rest.ends_with(last))
 }
 
 /// In the syntax of PCRE: any of `patterns`, up to the end of the text.

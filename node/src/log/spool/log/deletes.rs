@@ -172,7 +172,7 @@ impl ShardLog {
     ) -> Result<()> {
         let batch = frame.decode()?;
         for (change, sequence) in batch.changes.iter().zip(frame.first().0..) {
-            if sequence <= after.0 || change.operation() == Operation::Gap || batch.letters {
+            if sequence <= after.0 || !change.operation().is_of_key() {
                 continue;
             }
             let collection = batch.collection(change)?;

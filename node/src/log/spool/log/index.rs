@@ -153,7 +153,7 @@ struct RowWriter<'a> {
 impl RowWriter<'_> {
     /// Stores or deletes the row of a change's key; with `sequence`, the row holds that, too.
     fn put(&mut self, index: Index, change: Pending<'_>, sequence: Option<Sequence>) {
-        if matches!(change.operation, Operation::Gap | Operation::Letter) {
+        if !change.operation.is_of_key() {
             return;
         }
         let row_key = Key::Last(self.shard, change.collection, change.key).encode();
@@ -200,9 +200,7 @@ fn resolve<'a>(batch: &'a ChangeBatch, change: &'a Change) -> Result<Pending<'a>
 /// Marks all keys in a batch as unknown.
 fn mark_unknown(shard: ShardId, frame: &Frame, write: &mut WriteBatch) -> Result<()> {
     let batch = frame.decode()?;
-    for change in
-        batch.changes.iter().filter(|it| it.operation() != Operation::Gap && !batch.letters)
-    {
+    for change in batch.changes.iter().filter(|it| it.operation().is_of_key()) {
         let change = resolve(&batch, change)?;
         write.put(Key::Last(shard, change.collection, change.key).encode(), []);
         write.put(Key::Unknown(shard, change.collection, change.key).encode(), []);

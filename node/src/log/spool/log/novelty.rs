@@ -34,7 +34,7 @@ impl ShardLog {
         let mut in_batch: HashMap<Vec<u8>, KeyState> = HashMap::new();
         let mut all = Vec::with_capacity(out.len());
         for (change, sequence) in out.pending().zip(first.0..) {
-            if matches!(change.operation, Operation::Gap | Operation::Letter) {
+            if !change.operation.is_of_key() {
                 all.push(Told::default());
                 continue;
             }
