@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::dictionary::Dictionary;
+use super::dictionary::{Dictionary, UNNAMED};
 use super::encode::Writer;
 use super::reader::Reader;
 use super::{DocumentError, Part};
@@ -18,8 +18,8 @@ const NARROW_NAMES: usize = 256;
 pub(super) struct Copies {
     /// The dictionary that they refer to.
     source: Vec<u8>,
-    /// By the id of a name in that, its index among the builder's names.
-    indexes: Vec<Option<usize>>,
+    /// By the id of a name in that, its index among the builder's names, and its length.
+    known: Vec<Option<(usize, usize)>>,
     /// For each field: the offset of its id among the builder's bytes, and the index of its name.
     fields: Vec<(usize, usize)>,
     /// Of the names that those fields repeat, counted each time.
@@ -29,7 +29,7 @@ pub(super) struct Copies {
 impl Copies {
     pub(super) fn clear(&mut self) {
         self.source.clear();
-        self.indexes.clear();
+        self.known.clear();
         self.fields.clear();
         self.name_bytes = 0;
     }
@@ -45,13 +45,18 @@ impl Copies {
         let names = part.names;
         if self.source.is_empty() {
             self.source.extend_from_slice(names.bytes);
-            self.indexes.resize(names.count, None);
+            self.known.resize(names.count, None);
         }
         Reader::ids_in(part, depth, |at, id| {
-            let name = names.name(id)?;
-            let known = &mut self.indexes[id];
-            self.name_bytes += known.map_or(0, |_| name.len());
-            self.fields.push((offset + at, *known.get_or_insert_with(|| add_name(name))));
+            let known = self.known.get_mut(id).ok_or(UNNAMED)?;
+            let (index, length) = if let Some(known) = *known {
+                known
+            } else {
+                let name = names.name(id)?;
+                (known.insert((add_name(name), name.len())).0, 0)
+            };
+            self.fields.push((offset + at, index));
+            self.name_bytes += length;
             Ok(())
         })
     }
@@ -65,7 +70,7 @@ impl Copies {
         places: impl Iterator<Item = &'a mut Range<usize>>,
     ) -> Result<(), DocumentError> {
         let is_narrow = |(_, index): &(usize, usize)| ids[*index] < NARROW_NAMES;
-        if self.indexes.len() <= NARROW_NAMES && self.fields.iter().all(is_narrow) {
+        if self.known.len() <= NARROW_NAMES && self.fields.iter().all(is_narrow) {
             self.fields.iter().for_each(|(at, index)| bytes[*at] = ids[*index].to_le_bytes()[0]);
             return Ok(());
         }

@@ -97,7 +97,9 @@ pub(super) fn search<'a>(
     let (mut from, mut upto) = (0, count);
     while from < upto {
         let middle = from.midpoint(upto);
-        match name_at(middle)?.cmp(name) {
+        let other = name_at(middle)?;
+        // The first bytes mostly decide, without a call.
+        match other.bytes().next().cmp(&name.bytes().next()).then_with(|| other.cmp(name)) {
             Ordering::Less => from = middle + 1,
             Ordering::Equal => return Ok(Some(middle)),
             Ordering::Greater => upto = middle,

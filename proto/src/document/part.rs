@@ -33,6 +33,14 @@ impl<'a> Part<'a> {
         Ok(Some(part))
     }
 
+    /// As [`Part::at`] with one name, but does not read the field. Only for a document in canonical form.
+    #[inline]
+    pub fn field(&self, name: &str) -> Result<Option<Self>, DocumentError> {
+        let (reader, Node::Object(members)) = self.open()? else { return Ok(None) };
+        let Some(index) = reader.find(&members, name)? else { return Ok(None) };
+        Ok(Some(self.inner(members.encoding(index)?)))
+    }
+
     /// A value within this one, given its encoding: [`Member::bytes`](super::Member::bytes).
     #[must_use]
     pub fn inner(self, bytes: &'a [u8]) -> Self {
@@ -53,6 +61,7 @@ impl<'a> Part<'a> {
     }
 
     /// The value, with a reader for its members.
+    #[inline]
     pub fn open(self) -> Result<(Reader<'a>, Node<'a>), DocumentError> {
         Reader::open(self.names, self.bytes)
     }
@@ -82,7 +91,10 @@ mod tests {
         let document = encode(&parse_json(json.as_bytes()).unwrap()).unwrap();
         let whole = Part::new(Dictionary::parse(&document.dictionary).unwrap(), &document.value);
         let at = |path: &[&str]| {
-            let part = whole.at(path).unwrap()?;
+            let by_fields = path.iter().try_fold(whole, |part, name| part.field(name).unwrap());
+            let part = whole.at(path).unwrap();
+            assert_eq!(by_fields.map(Part::bytes), part.map(Part::bytes));
+            let part = part?;
             let mut out = Vec::new();
             part.write_json(&mut out).unwrap();
             Some(String::from_utf8(out).unwrap())

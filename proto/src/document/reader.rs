@@ -91,6 +91,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Returns a reader, and the document's outermost value.
+    #[inline]
     pub fn open(dictionary: Dictionary<'a>, value: &'a [u8]) -> Result<(Self, Node<'a>)> {
         let bytes = dictionary.bytes.len() + value.len();
         if bytes > BUILT_BYTES_MAX {

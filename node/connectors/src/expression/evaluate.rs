@@ -6,6 +6,7 @@ use regex::Regex;
 use tidegate_proto::document::Part;
 
 use super::compile::{Loop, Term};
+use super::operators::Operator;
 use super::value::{Steps, Val, damaged};
 use super::{Fault, Row};
 
@@ -23,12 +24,32 @@ impl<'a> Evaluator<'a> {
         Self { row, locals: Vec::new(), steps: Steps::default() }
     }
 
+    /// The terms of most conditions come first, and their values are not moved again.
     pub(super) fn value(&mut self, term: &'a Term) -> Outcome<'a> {
         self.steps.take(1)?;
+        match term {
+            Term::Field(path) => self.field(path),
+            Term::Either(decides, sides) => self.either(*decides, sides).map(Val::Bool),
+            Term::Operator(operator, sides) => self.operate(*operator, sides),
+            other => self.other(other),
+        }
+    }
+
+    fn operate(&mut self, operator: Operator, [one, two]: &'a [Term; 2]) -> Outcome<'a> {
+        let one = self.value(one)?;
+        if let Term::Constant(two) = two {
+            return operator.apply(&one, two, &mut self.steps);
+        }
+        let two = self.value(two)?;
+        operator.apply(&one, &two, &mut self.steps)
+    }
+
+    #[inline(never)]
+    fn other(&mut self, term: &'a Term) -> Outcome<'a> {
         let value = match term {
+            Term::Field(_) | Term::Either(..) | Term::Operator(..) => self.value(term)?,
             Term::Constant(Val::Text(text)) => Val::Text((**text).into()),
             Term::Constant(value) => value.clone(),
-            Term::Field(path) => self.field(path)?,
             Term::HasField(path) => Val::Bool(self.find(path)?.is_some()),
             Term::Key => Val::of_key(self.row.key)?,
             Term::Local(slot) => self.locals[*slot].clone()?,
@@ -42,15 +63,10 @@ impl<'a> Evaluator<'a> {
                 .ok_or_else(|| format!("a map has no field {name}"))?,
             Term::List(members) => Val::List(self.values(members)?.into()),
             Term::Map(entries) => self.map(entries)?,
-            Term::Either(decides, sides) => Val::Bool(self.either(*decides, sides)?),
             Term::NotFalse(term) => Val::Bool(!matches!(self.value(term), Ok(Val::Bool(false)))),
             Term::If(terms) => {
                 let chosen = if self.truth(&terms[0])? { 1 } else { 2 };
                 self.value(&terms[chosen])?
-            }
-            Term::Operator(operator, sides) => {
-                let (one, two) = (self.value(&sides[0])?, self.value(&sides[1])?);
-                operator.apply(&one, &two, &mut self.steps)?
             }
             Term::Matches(text, pattern) => self.matches(text, pattern)?,
             Term::Call(function, arguments) => {
@@ -84,7 +100,7 @@ impl<'a> Evaluator<'a> {
     fn find(&self, path: &[String]) -> Result<Option<Part<'a>>, Fault> {
         let mut part = self.row.document;
         for name in path {
-            let Some(inner) = part.at(&[name]).map_err(damaged)? else { return Ok(None) };
+            let Some(inner) = part.field(name).map_err(damaged)? else { return Ok(None) };
             part = inner;
         }
         Ok(Some(part))

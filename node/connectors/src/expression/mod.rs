@@ -45,7 +45,7 @@ pub struct Expression {
 pub struct Row<'a> {
     /// As encoded.
     pub key: &'a [u8],
-    /// Its fields are the variables.
+    /// In canonical form. Its fields are the variables.
     pub document: Part<'a>,
 }
 

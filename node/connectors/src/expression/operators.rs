@@ -25,7 +25,7 @@ impl Operator {
         two: &Val<'a>,
         steps: &mut Steps,
     ) -> Result<Val<'a>, Fault> {
-        Ok(match (self, one, two) {
+        let value = match (self, one, two) {
             (Self::Arithmetic(how), ..) => compute(one, how, two, steps)?,
             (Self::Equals(wanted), ..) => Val::Bool(equals(one, two, steps)? == wanted),
             (Self::Order(holds), ..) => Val::Bool(order(one, two)?.is_some_and(holds)),
@@ -48,7 +48,9 @@ impl Operator {
             (Self::Index, ..) => {
                 return Err(format!("{} has no index of type {}", one.kind(), two.kind()));
             }
-        })
+        };
+        steps.take_bytes(value.bytes())?;
+        Ok(value)
     }
 }
 

@@ -30,8 +30,8 @@ pub(super) enum Val<'a> {
     List(Arc<Vec<Val<'a>>>),
     /// One that the expression has made, sorted by name.
     Map(Arc<Fields<'a>>),
-    /// One of the row.
-    Object(Part<'a>),
+    /// One of the row. Boxed, since it is rare and would make every value twice as large.
+    Object(Box<Part<'a>>),
 }
 
 /// The steps that were taken.
@@ -39,18 +39,20 @@ pub(super) enum Val<'a> {
 pub(super) struct Steps(usize);
 
 impl Steps {
+    #[inline]
     pub(super) fn take(&mut self, count: usize) -> Result<(), Fault> {
         self.0 = self.0.saturating_add(count);
-        if self.0 > STEPS_MAX {
-            Err(format!("it takes more than {STEPS_MAX} steps"))
-        } else {
-            Ok(())
-        }
+        if self.0 > STEPS_MAX { Err(too_many_steps()) } else { Ok(()) }
     }
 
     pub(super) fn take_bytes(&mut self, bytes: usize) -> Result<(), Fault> {
         self.take(bytes / STEP_BYTES)
     }
+}
+
+#[cold]
+fn too_many_steps() -> Fault {
+    format!("it takes more than {STEPS_MAX} steps")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
@@ -60,8 +62,7 @@ pub(super) fn damaged(error: DocumentError) -> Fault {
 
 impl<'a> Val<'a> {
     pub(super) fn of(part: Part<'a>, steps: &mut Steps) -> Result<Self, Fault> {
-        let (mut reader, node) = part.open().map_err(damaged)?;
-        let value = match node {
+        let value = match part.open().map_err(damaged)?.1 {
             Node::Null => Self::Null,
             Node::Bool(truth) => Self::Bool(truth),
             Node::Int(whole) => Self::Number(Number::whole(whole)),
@@ -73,6 +74,15 @@ impl<'a> Val<'a> {
             Node::String(text) => Self::Text(text.into()),
             Node::Binary(bytes) => Self::Bytes(bytes.into()),
             Node::TimestampMicros(micros) => Self::Time(micros),
+            Node::Array(_) | Node::Object(_) => return Self::of_members(part, steps),
+        };
+        steps.take_bytes(value.bytes())?;
+        Ok(value)
+    }
+
+    fn of_members(part: Part<'a>, steps: &mut Steps) -> Result<Self, Fault> {
+        let (mut reader, node) = part.open().map_err(damaged)?;
+        match node {
             Node::Array(members) => {
                 steps.take(members.count)?;
                 let member = |index| {
@@ -81,16 +91,15 @@ impl<'a> Val<'a> {
                         steps,
                     )
                 };
-                Self::List(Arc::new((0..members.count).map(member).collect::<Result<_, _>>()?))
+                Ok(Self::List(Arc::new((0..members.count).map(member).collect::<Result<_, _>>()?)))
             }
             Node::Object(members) if members.count == 1 => {
                 let name = reader.name(&members, 0).map_err(damaged)?;
                 let inner = part.inner(reader.member(&members, 0).map_err(damaged)?.bytes);
-                Self::tagged(name, inner, steps)?.unwrap_or(Self::Object(part))
+                Ok(Self::tagged(name, inner, steps)?.unwrap_or_else(|| Self::Object(part.into())))
             }
-            Node::Object(_) => Self::Object(part),
-        };
-        steps.take_bytes(value.bytes()).map(|()| value)
+            _ => Ok(Self::Object(part.into())),
+        }
     }
 
     /// A large number or a set, if an object with only this field is one.
@@ -148,7 +157,7 @@ impl<'a> Val<'a> {
     pub(super) fn field(&self, name: &str, steps: &mut Steps) -> Result<Option<Self>, Fault> {
         match self {
             Self::Object(part) => {
-                part.at(&[name]).map_err(damaged)?.map(|it| Self::of(it, steps)).transpose()
+                part.field(name).map_err(damaged)?.map(|it| Self::of(it, steps)).transpose()
             }
             Self::Map(fields) => Ok(fields
                 .binary_search_by(|(it, _)| (**it).cmp(name))
@@ -164,7 +173,7 @@ impl<'a> Val<'a> {
             Self::Map(fields) => {
                 return steps.take(fields.len()).map(|()| Some(Arc::clone(fields)));
             }
-            Self::Object(part) => *part,
+            Self::Object(part) => **part,
             _ => return Ok(None),
         };
         let (mut reader, Node::Object(members)) = part.open().map_err(damaged)? else {
