@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs what the build and the tests need on Debian 12 and its derivatives. Prints
 # nothing and takes no time if everything is installed. With the argument `engines`, also
-# the large engines that `make engines` reads Delta tables with.
+# the large engines that `make engines` reads Delta tables with; with `debian`, only Debian's
+# packages, which are all that the build needs.
 set -euo pipefail
 
 CACHE="${TIDEGATE_CACHE:-$HOME/.cache/tidegate}"
@@ -192,6 +193,7 @@ END
 
 install_packages
 check_rust
+[[ "${1:-}" != debian ]] || exit 0
 install_dynamodb_local
 install_azurite
 for version in "${KAFKA[@]}"; do
