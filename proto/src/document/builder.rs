@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::copies::Copies;
 use super::encode::{Plain, Writer, dictionary, push_array_head, push_object_head};
-use super::reader::has_members;
+use super::members::has_members;
 use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, Encoded, NAMES_BYTES_MAX, Part, Value};
 
 /// Buffers that have grown beyond this many bytes are not kept for the next document.

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::dictionary::{Dictionary, UNNAMED};
 use super::encode::Writer;
-use super::reader::Reader;
+use super::members::Members;
 use super::{DocumentError, Part};
 
 /// The most names whose ids all have one byte.
@@ -47,7 +47,7 @@ impl Copies {
             self.source.extend_from_slice(names.bytes);
             self.known.resize(names.count, None);
         }
-        Reader::ids_in(part, depth, |at, id| {
+        Members::parse(part.bytes(), depth)?.each_id(offset, &mut |at, id| {
             let known = self.known.get_mut(id).ok_or(UNNAMED)?;
             let (index, length) = if let Some(known) = *known {
                 known
@@ -55,7 +55,7 @@ impl Copies {
                 let name = names.name(id)?;
                 (known.insert((add_name(name), name.len())).0, 0)
             };
-            self.fields.push((offset + at, index));
+            self.fields.push((at, index));
             self.name_bytes += length;
             Ok(())
         })

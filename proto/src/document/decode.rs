@@ -1,7 +1,8 @@
 //! Decodes Variant bytes to a [`Value`].
 
 use super::dictionary::Dictionary;
-use super::reader::{Members, Node, Reader};
+use super::members::Members;
+use super::reader::{Node, Reader};
 use super::{DocumentError, Part, Value};
 
 /// Decodes and checks a document. Fields are sorted by name, and numbers are in canonical form;

@@ -66,7 +66,7 @@ impl<'a> Dictionary<'a> {
     }
 
     /// The name with this id.
-    #[inline]
+    #[inline(always)]
     pub fn name(&self, id: usize) -> Result<&'a str> {
         if id >= self.count {
             return Err(UNNAMED);
@@ -89,6 +89,7 @@ impl<'a> Dictionary<'a> {
 }
 
 /// The index of `name` among `count` sorted names.
+#[inline(always)]
 pub(super) fn search<'a>(
     count: usize,
     name: &str,

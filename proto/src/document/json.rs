@@ -3,8 +3,9 @@
 use std::io::Write as _;
 
 use super::dictionary::Dictionary;
+use super::members::Members;
 use super::part::Part;
-use super::reader::{Members, Node, Reader};
+use super::reader::{Node, Reader};
 use super::{DocumentError, base64, tags, time};
 
 /// Appends a document as compact JSON to `out`: fields sorted by name, numbers exact, other

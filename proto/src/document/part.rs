@@ -2,6 +2,7 @@
 
 use super::decode::build;
 use super::dictionary::Dictionary;
+use super::members::{Members, is_object};
 use super::reader::{Node, Reader};
 use super::{DocumentError, Value, json};
 
@@ -34,10 +35,13 @@ impl<'a> Part<'a> {
     }
 
     /// As [`Part::at`] with one name, but does not read the field. Only for a document in canonical form.
-    #[inline]
+    #[inline(always)]
     pub fn field(&self, name: &str) -> Result<Option<Self>, DocumentError> {
-        let (reader, Node::Object(members)) = self.open()? else { return Ok(None) };
-        let Some(index) = reader.find(&members, name)? else { return Ok(None) };
+        if !is_object(self.bytes) {
+            return Ok(None);
+        }
+        let members = Members::parse(self.bytes, 1)?;
+        let Some(index) = members.find(&self.names, name)? else { return Ok(None) };
         Ok(Some(self.inner(members.encoding(index)?)))
     }
 
@@ -61,7 +65,7 @@ impl<'a> Part<'a> {
     }
 
     /// The value, with a reader for its members.
-    #[inline]
+    #[inline(always)]
     pub fn open(self) -> Result<(Reader<'a>, Node<'a>), DocumentError> {
         Reader::open(self.names, self.bytes)
     }

@@ -5,8 +5,9 @@
 //! reads no byte twice: it counts the bytes of every value, and their sum must equal the size
 //! of the document.
 
-use super::dictionary::{Dictionary, UNNAMED, number, search};
-use super::{BUILT_BYTES_MAX, DEPTH_MAX, DocumentError, NAMES_BYTES_MAX, Part, TIMESTAMP_MICROS};
+use super::dictionary::{Dictionary, UNNAMED, number};
+use super::members::Members;
+use super::{BUILT_BYTES_MAX, DocumentError, NAMES_BYTES_MAX, TIMESTAMP_MICROS};
 use crate::decimal::DIGITS_MAX;
 
 type Result<T> = std::result::Result<T, DocumentError>;
@@ -43,33 +44,6 @@ pub enum Node<'a> {
     Object(Members<'a>),
 }
 
-/// The members of an array or object, which a [`Reader`] reads one by one.
-#[derive(Clone, Copy, Debug)]
-pub struct Members<'a> {
-    /// The number of members.
-    pub count: usize,
-    /// The whole array or object.
-    bytes: &'a [u8],
-    depth: usize,
-    /// The offsets in `bytes` of the names' ids, of the values' offsets, and of the values.
-    ids: usize,
-    starts: usize,
-    values: usize,
-    /// Bytes per id; 0 for an array.
-    id_width: u8,
-    /// Bytes per offset of a value.
-    start_width: u8,
-}
-
-/// How the head of an array or object is encoded.
-#[derive(Clone, Copy)]
-struct Layout {
-    /// The count has four bytes, not one.
-    has_wide_count: bool,
-    id_width: u8,
-    start_width: u8,
-}
-
 /// A member of an array or object.
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
@@ -91,7 +65,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Returns a reader, and the document's outermost value.
-    #[inline]
+    #[inline(always)]
     pub fn open(dictionary: Dictionary<'a>, value: &'a [u8]) -> Result<(Self, Node<'a>)> {
         let bytes = dictionary.bytes.len() + value.len();
         if bytes > BUILT_BYTES_MAX {
@@ -146,7 +120,7 @@ impl<'a> Reader<'a> {
 
     /// The index of the field with this name, in an object whose fields are sorted.
     pub fn find(&self, members: &Members<'a>, name: &str) -> Result<Option<usize>> {
-        search(members.count, name, |index| self.dictionary.name(members.id(index)?))
+        members.find(&self.dictionary, name)
     }
 
     /// Checks all members of `node`.
@@ -183,40 +157,6 @@ impl<'a> Reader<'a> {
         Ok(left - self.left)
     }
 
-    /// Calls `visit` for each field within `part`, which is `depth` values deep: with the offset of its id in
-    /// `part`, and that id. Scalars are neither read nor checked.
-    pub(super) fn ids_in(
-        part: Part<'a>,
-        depth: usize,
-        mut visit: impl FnMut(usize, usize) -> Result<()>,
-    ) -> Result<()> {
-        let (bytes, start) = (part.bytes(), part.bytes().as_ptr().addr());
-        let mut reader = Self { dictionary: part.names, left: bytes.len(), names_left: 0 };
-        reader.each_id(bytes, depth, &mut |address, id| visit(address - start, id))
-    }
-
-    fn each_id(
-        &mut self,
-        bytes: &'a [u8],
-        depth: usize,
-        visit: &mut impl FnMut(usize, usize) -> Result<()>,
-    ) -> Result<()> {
-        let (Node::Array(members) | Node::Object(members)) = self.node(bytes, depth)? else {
-            return Ok(());
-        };
-        for index in 0..members.count {
-            if members.id_width > 0 {
-                let at = members.ids + index * usize::from(members.id_width);
-                visit(bytes.as_ptr().addr() + at, members.id(index)?)?;
-            }
-            let member = members.from(index)?;
-            if has_members(member) {
-                self.each_id(member, depth + 1, visit)?;
-            }
-        }
-        Ok(())
-    }
-
     /// To be called after all values were read.
     pub fn finish(&self) -> Result<()> {
         match self.left {
@@ -238,41 +178,15 @@ impl<'a> Reader<'a> {
                 self.charge(1)?;
                 Node::String(utf8(self.take(rest, usize::from(shape))?)?)
             }
-            2 => {
-                let layout = Layout {
-                    has_wide_count: shape >> 4 & 1 == 1,
-                    id_width: (shape >> 2 & 3) + 1,
-                    start_width: (shape & 3) + 1,
-                };
-                Node::Object(self.members(bytes, depth, layout)?)
-            }
-            _ => {
-                let layout = Layout {
-                    has_wide_count: shape >> 2 & 1 == 1,
-                    id_width: 0,
-                    start_width: (shape & 3) + 1,
-                };
-                Node::Array(self.members(bytes, depth, layout)?)
-            }
+            2 => Node::Object(self.members(bytes, depth)?),
+            _ => Node::Array(self.members(bytes, depth)?),
         })
     }
 
-    fn members(&mut self, bytes: &'a [u8], depth: usize, layout: Layout) -> Result<Members<'a>> {
-        if depth >= DEPTH_MAX {
-            return Err(DocumentError::TooDeep);
-        }
-        let Layout { has_wide_count, id_width, start_width } = layout;
-        let count_width = if has_wide_count { 4 } else { 1 };
-        let count = number(bytes, 1, count_width).ok_or(TRUNCATED)?;
-        let ids = 1 + usize::from(count_width);
-        let starts = count.checked_mul(id_width.into()).and_then(|length| length.checked_add(ids));
-        let ends = count.checked_add(1).and_then(|ends| ends.checked_mul(start_width.into()));
-        let values = starts.zip(ends).and_then(|(starts, ends)| starts.checked_add(ends));
-        let (starts, values) = starts.zip(values).ok_or(TRUNCATED)?;
-        self.charge(values)?;
-        let end = number(bytes, values - usize::from(start_width), start_width).ok_or(TRUNCATED)?;
-        let bytes = bytes.get(..values + end).ok_or(OUT_OF_BOUNDS)?;
-        Ok(Members { count, bytes, depth, ids, starts, values, id_width, start_width })
+    fn members(&mut self, bytes: &'a [u8], depth: usize) -> Result<Members<'a>> {
+        let members = Members::parse(bytes, depth)?;
+        self.charge(members.values)?;
+        Ok(members)
     }
 
     #[inline(always)]
@@ -342,39 +256,6 @@ impl<'a> Reader<'a> {
         self.left -= bytes;
         Ok(())
     }
-}
-
-impl<'a> Members<'a> {
-    /// The encoding of the member at `index`, unchecked. Only for a document in canonical form, in which
-    /// each member ends where the next begins.
-    #[inline]
-    pub fn encoding(&self, index: usize) -> Result<&'a [u8]> {
-        let (from, after) = (self.from(index)?, self.from(index + 1)?);
-        let length = from.len().checked_sub(after.len()).filter(|length| *length > 0);
-        length.map(|length| &from[..length]).ok_or(OUT_OF_BOUNDS)
-    }
-
-    #[inline]
-    fn id(&self, index: usize) -> Result<usize> {
-        let at = self.ids + index * usize::from(self.id_width);
-        let id = number(&self.bytes[..self.starts], at, self.id_width);
-        if let Some(id) = id { Ok(id) } else { Err(OUT_OF_BOUNDS) }
-    }
-
-    /// The bytes from the start of the value at `index`.
-    #[inline]
-    fn from(&self, index: usize) -> Result<&'a [u8]> {
-        let at = self.starts + index * usize::from(self.start_width);
-        let start = number(&self.bytes[..self.values], at, self.start_width);
-        let bytes = start.and_then(|start| self.bytes.get(self.values + start..));
-        if let Some(bytes) = bytes { Ok(bytes) } else { Err(OUT_OF_BOUNDS) }
-    }
-}
-
-/// Whether the value at the start of `bytes` is an array or an object.
-#[inline]
-pub(super) fn has_members(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|head| head & 3 >= 2)
 }
 
 pub(super) const TRUNCATED: DocumentError = DocumentError::Corrupt("it ends early");

@@ -97,6 +97,7 @@ impl<'a> Evaluator<'a> {
         if second == Ok(decides) { second } else { first.and(second) }
     }
 
+    #[inline(always)]
     fn find(&self, path: &[String]) -> Result<Option<Part<'a>>, Fault> {
         let mut part = self.row.document;
         for name in path {

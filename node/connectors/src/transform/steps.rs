@@ -83,25 +83,31 @@ impl Step {
         self.children.is_empty()
     }
 
+    #[inline]
+    fn named(&self, name: &str) -> Option<&Self> {
+        self.children.iter().find(|(it, _)| it == name).map(|(_, child)| child)
+    }
+
     /// A name with dots counts as a path, so that a mask also covers flat documents and what an update
     /// changed. Numbers in it are places in arrays.
+    #[inline]
     pub(super) fn find(&self, name: &str) -> Found<'_> {
-        let child =
-            |step: &'_ Self, name: &str| step.children.iter().position(|(it, _)| it == name);
-        if let Some(at) = child(self, name) {
-            return Found::Step(&self.children[at].1);
+        if let Some(child) = self.named(name) {
+            return Found::Step(child);
         }
-        if !name.bytes().any(|byte| byte == b'.') {
-            return Found::None;
-        }
+        if name.bytes().any(|byte| byte == b'.') { self.find_path(name) } else { Found::None }
+    }
+
+    #[cold]
+    fn find_path(&self, name: &str) -> Found<'_> {
         let (mut step, mut is_kept) = (self, false);
         for (depth, part) in name.split('.').enumerate() {
             if step.is_dropped || step.hide.is_some() {
                 return Found::Inside;
             }
             is_kept |= step.keeps == Keeps::All;
-            match child(step, part) {
-                Some(at) => step = &step.children[at].1,
+            match step.named(part) {
+                Some(child) => step = child,
                 None if depth > 0 && part.bytes().all(|byte| byte.is_ascii_digit()) => {}
                 None if is_kept => return Found::Kept,
                 None => return Found::None,
