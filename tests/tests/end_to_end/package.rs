@@ -136,8 +136,8 @@ JOB
 
 /// From a clone of this repository, as committed. The CLI is installed completely. The node would
 /// take twice as long as everything else here, so it is only checked that it compiles by itself,
-/// without the features of libraries that other crates of the workspace enable. Libraries that this
-/// build has made are reused.
+/// without the features of libraries that other crates of the workspace enable. The check reuses the C
+/// libraries of this build. Most of the CLI's have other features than here, so they are not optimised.
 #[tokio::test]
 async fn cargo_installs_the_programs_from_a_repository() {
     let _lock = machine_lock().await;
@@ -152,8 +152,8 @@ async fn cargo_installs_the_programs_from_a_repository() {
     // here, where they would be found a second time, and all libraries built again for it.
     let cargo = |command: &str| {
         let mut cargo = Command::new("cargo");
-        cargo.current_dir(&folder).arg("--config").arg(root.join(".cargo/config.toml"));
-        cargo.args([command, "--locked"]);
+        cargo.current_dir(&folder).args([command, "--locked"]);
+        cargo.arg("--config").arg(root.join(".cargo/config.toml"));
         cargo.args(["--profile", "dev", "--target-dir"]).arg(at("target"));
         cargo.env("CARGO_BUILD_BUILD_DIR", binaries().parent().unwrap());
         // Cargo sets these for this test. The build script of ring takes them for changed settings,
@@ -171,6 +171,9 @@ async fn cargo_installs_the_programs_from_a_repository() {
     let mut install = cargo("install");
     install.args(["--git", &format!("file://{}", at("tidegate").display()), "tidegate-cli"]);
     install.arg("--root").arg(at("installed"));
+    for part in ["", "package.tidegate-proto.", "package.tidegate-cli."] {
+        install.args(["--config", &format!("profile.dev.{part}opt-level=0")]);
+    }
     stdout_of(install).unwrap();
     let mut installed = Command::new(at("installed/bin/tidegate"));
     installed.arg("--version");
