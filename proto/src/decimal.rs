@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 /// The most digits of a Variant decimal; any such number fits into an `i128`.
-pub(crate) const DIGITS_MAX: u8 = 38;
+pub const DIGITS_MAX: u8 = 38;
 
 /// An exact number: `±0.DIGITS × 10^power`, without leading or trailing zeros.
 ///

@@ -104,8 +104,11 @@ impl Value {
         })
     }
 
-    /// The canonical form of `unscaled × 10^-scale`.
-    fn fixed(mut unscaled: i128, mut scale: u8) -> Self {
+    /// The canonical form of `unscaled × 10^-scale`, which has at most [`crate::DIGITS_MAX`]
+    /// digits and places.
+    #[inline]
+    #[must_use]
+    pub fn fixed(mut unscaled: i128, mut scale: u8) -> Self {
         while scale > 0 && ends_in_zero(unscaled) {
             unscaled /= 10;
             scale -= 1;

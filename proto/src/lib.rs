@@ -23,7 +23,7 @@ mod wire; // encoding of gRPC messages
 
 pub use batch::{BatchBuilder, Pending, Stamp, Told};
 pub use changes::Documents;
-pub use decimal::Decimal;
+pub use decimal::{DIGITS_MAX, Decimal};
 pub use document::{DocumentError, Value, content_hash};
 pub use draft::Draft;
 pub use frame::{Codec, Frame, FrameError, HEADER_BYTES, PAYLOAD_BYTES_MAX};

@@ -325,9 +325,7 @@ fn keys(numbers: std::ops::Range<u64>) -> BTreeSet<String> {
 }
 
 fn in_sync(cluster: &Cluster) -> bool {
-    let shards = cluster.shards(EXPORT);
-    let both = |shard: &Value| shard["in_sync"].as_array().is_some_and(|nodes| nodes.len() == 2);
-    shards.len() as u64 == SHARDS && shards.iter().all(both)
+    cluster.shards(EXPORT).len() as u64 == SHARDS && cluster.has_copies(EXPORT)
 }
 
 fn captured(cluster: &Cluster) -> BTreeMap<String, u64> {

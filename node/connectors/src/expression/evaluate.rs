@@ -38,6 +38,7 @@ impl<'a> Evaluator<'a> {
     fn operate(&mut self, operator: Operator, [one, two]: &'a [Term; 2]) -> Outcome<'a> {
         let one = self.value(one)?;
         if let Term::Constant(two) = two {
+            self.steps.take(1)?;
             return operator.apply(&one, two, &mut self.steps);
         }
         let two = self.value(two)?;

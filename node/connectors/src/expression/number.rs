@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 
 use tidegate_proto::document::ends_in_zero;
-use tidegate_proto::{Decimal, Value};
+use tidegate_proto::{DIGITS_MAX, Decimal, Value};
 
 use super::Fault;
 
@@ -150,13 +150,14 @@ impl Number {
     }
 
     pub(super) fn to_value(self) -> Value {
-        let exact = match self {
+        let (unscaled, scale) = match self {
             Self::Double(number) => return Value::Double(number),
-            Self::Exact { unscaled, scale } => trimmed((unscaled, scale)),
+            Self::Exact { unscaled, scale } => (unscaled, u8::try_from(scale)),
         };
-        match (i64::try_from(exact.0), u8::try_from(exact.1)) {
-            (Ok(whole), Ok(0)) => Value::Int(whole),
-            (Ok(_), Ok(scale @ ..=38)) => Value::Decimal { unscaled: exact.0, scale },
+        match scale {
+            Ok(scale @ ..=DIGITS_MAX) if i64::try_from(unscaled).is_ok() => {
+                Value::fixed(unscaled, scale)
+            }
             _ => Value::number(&self.text()).unwrap_or(Value::Null),
         }
     }

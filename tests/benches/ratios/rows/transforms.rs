@@ -1,7 +1,8 @@
 //! TRANSFORM: an export with a filter, a mask and a derived field, compared with one without.
 //!
 //! The filter looks at two fields and lets every row pass, so both sides write the same number of
-//! changes. The rate is that of a fixed number of them, from `apply` until a lake has all.
+//! changes. The rate is that of a fixed number of them, from `apply` until a lake has all. The lake
+//! waits briefly, since its last wait is part of the time.
 
 use std::time::Duration;
 
@@ -44,8 +45,7 @@ async fn rate(bench: &mut Bench, document_bytes: usize, transforms: &str) -> Out
     let mut node = Node::start(&folder, Start::default()).await?;
     let source =
         format!("shards = {SHARDS}\ndocument-bytes = {document_bytes}\nchanges = {CHANGES}");
-    let lake =
-        format!("[[sink]]\nkind = 'lake'\ndelay-ms = 1000\npath = {:?}", folder.join("lake"));
+    let lake = format!("[[sink]]\nkind = 'lake'\ndelay-ms = 200\npath = {:?}", folder.join("lake"));
     node.apply(&generated("run", &source, &format!("{transforms}\n{lake}"))).await?;
     let start = Instant::now();
     while delivered(&node.shards("run").await?, "lake") < SHARDS * CHANGES {

@@ -1,5 +1,6 @@
 //! The checks of `plan` and `doctor`, which need no shard.
 
+use rdkafka::metadata::MetadataBroker;
 use tidegate_proto::v1::Check;
 
 use super::config::{Guarantee, KafkaConfig};
@@ -17,20 +18,26 @@ const LOST_MARKERS: &str = "warning: these brokers are 4.3 or later. Without the
     its partitions has no leader; use 4.2, or a release with the fix";
 
 pub(super) fn check(config: &KafkaConfig) -> Vec<Check> {
-    let result = |name, outcome: Result<String>| {
-        check_result(name, outcome.map_err(|error| error.to_string()))
-    };
-    let connected = result("kafka", connects(config));
+    let reached = connects(config);
+    let brokers =
+        |(_, ids): &(_, Vec<_>)| Ok(format!("connects; brokers that are up: {}", ids.len()));
+    let connected =
+        check_result("kafka", reached.as_ref().map_or_else(|it| Err(it.to_string()), brokers));
     let goes_on = connected.passed && config.delivery == Guarantee::ExactlyOnce;
-    let transactions = goes_on.then(|| result("kafka transactions", transactions(config)));
-    let is_affected = goes_on && may_lose_markers(config).unwrap_or(false);
-    let warning = is_affected.then(|| result("kafka version", Ok(LOST_MARKERS.to_owned())));
+    let transactions = goes_on.then(|| {
+        check_result("kafka transactions", transactions(config).map_err(|it| it.to_string()))
+    });
+    let is_affected =
+        goes_on && reached.is_ok_and(|(producer, ids)| may_lose_markers(config, &producer, &ids));
+    let warning = is_affected.then(|| check_result("kafka version", Ok(LOST_MARKERS.to_owned())));
     [connected].into_iter().chain(transactions).chain(warning).collect()
 }
 
-pub(super) fn connects(config: &KafkaConfig) -> Result<String> {
-    let brokers = Producer::new(config, None)?.metadata(ANY_TOPIC)?.brokers().len();
-    Ok(format!("connects; brokers that are up: {brokers}"))
+/// A producer that has reached the brokers, and the ids of those that are up.
+pub(super) fn connects(config: &KafkaConfig) -> Result<(Producer, Vec<i32>)> {
+    let producer = Producer::new(config, None)?;
+    let ids = producer.metadata(ANY_TOPIC)?.brokers().iter().map(MetadataBroker::id).collect();
+    Ok((producer, ids))
 }
 
 fn transactions(config: &KafkaConfig) -> Result<String> {
@@ -42,9 +49,7 @@ fn transactions(config: &KafkaConfig) -> Result<String> {
 }
 
 /// False also if the user may not read the settings of brokers.
-fn may_lose_markers(config: &KafkaConfig) -> Result<bool> {
-    let producer = Producer::new(config, None)?;
-    let metadata = producer.metadata(ANY_TOPIC)?;
-    let Some(broker) = metadata.brokers().first() else { return Ok(false) };
-    Topics::new(config, &producer).broker_has(broker.id(), SINCE_4_3)
+fn may_lose_markers(config: &KafkaConfig, producer: &Producer, brokers: &[i32]) -> bool {
+    let topics = Topics::new(config, producer);
+    brokers.first().is_some_and(|id| topics.broker_has(*id, SINCE_4_3).unwrap_or(false))
 }

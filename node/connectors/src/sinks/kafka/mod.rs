@@ -110,7 +110,7 @@ impl SinkSettings for KafkaConfig {
 
     async fn answers(&self) -> bool {
         let config = self.clone();
-        blocking(SYSTEM, move || check::connects(&config)).await.is_ok()
+        blocking(SYSTEM, move || check::connects(&config).map(drop)).await.is_ok()
     }
 }
 

@@ -50,7 +50,7 @@ fn the_value_of_a_reference_is_not_in_an_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "canary").unwrap();
     let config = read(&format!("properties.debug = '${{file:{}}}'", file.path().display()));
-    let error = check::connects(&config.unwrap()).unwrap_err().to_string();
+    let error = check::connects(&config.unwrap()).map(drop).unwrap_err().to_string();
     assert!(error.contains("debug") && !error.contains("canary"), "{error}");
 }
 
