@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/tidegate/target
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows members fuzz fuzz-redis simulate cluster deps
+.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows members reconcile fuzz fuzz-redis simulate cluster deps
 
 # Only tests whose names contain this.
 F ?=
@@ -92,6 +92,10 @@ windows: deps ## Check every window of a bank in every sink, through failovers a
 members: deps ## Kill one of three members of a subscription every 20 s, and check every change; MINUTES=5
 	cargo build --workspace --bins
 	MINUTES=$(or $(MINUTES),5) cargo test --workspace --test end_to_end -- --nocapture subscriptions::members
+
+reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=1000000 RATE=5000
+	cargo build --workspace --bins
+	ROWS=$(or $(ROWS),1000000) RATE=$(or $(RATE),5000) cargo test --workspace --test end_to_end -- --nocapture verify::damage
 
 fuzz: deps ## Search for input that breaks a parser; F=dump MINUTES=60, without F all
 	./deploy/fuzz.sh "$(F)" $(MINUTES)

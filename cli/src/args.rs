@@ -9,7 +9,8 @@ use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcomma
 
 use crate::commands::{
     access, apply, audit, cert, cluster, context, dlq, docs, doctor, export, feed, gap, node,
-    position, schema, shard, sink, snapshot, status, subscription, token, transform, window,
+    position, schema, shard, sink, snapshot, status, subscription, token, transform, verify,
+    window,
 };
 use crate::connect::Endpoints;
 use crate::contexts::{self, Context, Contexts};
@@ -237,6 +238,9 @@ pub(crate) enum Command {
     /// Windows: an export as of a moment, in all shards and sinks
     #[command(subcommand)]
     Window(window::WindowCommand),
+    /// Compare the sinks of an export with its source, and repair them
+    #[command(after_help = verify::EXAMPLE)]
+    Verify(verify::VerifyArgs),
     /// Sinks: where an export's changes are delivered
     #[command(subcommand)]
     Sink(sink::SinkCommand),

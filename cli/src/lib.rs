@@ -23,6 +23,7 @@ mod roles;
 mod table;
 mod time;
 mod troubles;
+mod verified;
 mod views;
 
 use std::process::ExitCode;

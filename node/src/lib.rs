@@ -13,6 +13,7 @@ pub mod delivery;
 pub mod dev;
 #[cfg(feature = "embedded")]
 pub mod documents;
+mod gauges;
 pub mod log;
 pub mod node;
 mod old_paths;
@@ -27,6 +28,7 @@ pub mod telemetry;
 #[cfg(test)]
 #[path = "../connectors/src/test_settings.rs"]
 mod test_settings;
+mod verify;
 pub mod watchdog;
 mod windows;
 

@@ -18,8 +18,9 @@ use tidegate_proto::v1::feed_server::{Feed as _, FeedServer};
 use tidegate_proto::v1::raft_server::RaftServer;
 use tidegate_proto::v1::subscriptions_server::SubscriptionsServer;
 use tidegate_proto::v1::transforms_server::TransformsServer;
+use tidegate_proto::v1::verifications_server::VerificationsServer;
 use tidegate_proto::v1::windows_server::WindowsServer;
-use tidegate_proto::v1::{Export, Shard, ShardId};
+use tidegate_proto::v1::{Export, ShardId};
 use tidegate_raft_store::State;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
@@ -31,20 +32,22 @@ use crate::api::feed::FeedService;
 use crate::api::letters::LettersService;
 use crate::api::subscriptions::SubscriptionsService;
 use crate::api::transforms::TransformsService;
+use crate::api::verifications::VerificationsService;
 use crate::api::windows::WindowsService;
 use crate::clock::{self, Hybrid};
 use crate::cluster::placement;
 use crate::cluster::{Boot, Control, RaftService};
 use crate::config::{ExportSpec, Limits, NodeConfig, RetentionConfig};
 use crate::delivery;
-use crate::log::checkpoint::{self, Checkpointer, HEADROOM_MIN, Motion, headroom};
+use crate::gauges;
+use crate::log::checkpoint::{Checkpointer, HEADROOM_MIN, headroom};
 use crate::log::exchange::{Exchange, ExchangeService};
 use crate::log::spool::{self, Keep, Spool, SpoolOptions};
 use crate::roles::{self, Context, Exports};
 use crate::server::{self, Encryption, Security};
 use crate::supervisor::{self, SupervisorHandle};
 use crate::task::{Tasks, WorkThreads};
-use crate::telemetry;
+use crate::verify::Verifier;
 use crate::watchdog::Watchdog;
 use crate::windows;
 
@@ -111,7 +114,8 @@ impl Node {
         };
         let access = Access::open(control.clone(), config.issuer.clone(), &config.limits)?;
         tasks.spawn("issuer keys", access.clone().keep_keys());
-        let services = services(&config, &context, &access, extra).await;
+        let verifier = Verifier::new(context.clone(), &config.data);
+        let services = services(&config, &verifier, &access, extra).await;
         let security = security(&control, access, &config.limits);
         warn_of_plain_text(&config);
         let secured = security.clone();
@@ -123,7 +127,7 @@ impl Node {
         tasks.spawn("http", async move {
             log_failure("http", server::serve_pages(http, metrics, ready, &security).await);
         });
-        spawn_loops(&tasks, &context, &config.data);
+        spawn_loops(&tasks, &verifier, &config.data);
         let supervisor = SupervisorHandle::start(context).await?;
         tracing::info!(node = %control.node(), %address, "started");
         Ok(Self { control, checkpointer, spool, supervisor, tasks, work, address, watchdog })
@@ -173,10 +177,11 @@ fn warn_of_plain_text(config: &NodeConfig) {
 
 async fn services(
     config: &NodeConfig,
-    context: &Context,
+    verifier: &Verifier,
     access: &Access,
     extra: Option<Routes>,
 ) -> Routes {
+    let context = &verifier.context;
     let Context { control, spool, exchange, work, .. } = context;
     let bytes = config.limits.message_bytes;
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -190,6 +195,7 @@ async fn services(
     let feed = FeedService::new(control.clone(), exchange, config.limits.feeds, work.clone());
     let admin = AdminService::new(control.clone(), config.data.clone(), Arc::clone(spool));
     let admin = admin.with_access(access.clone());
+    let verifications = VerificationsServer::new(VerificationsService(verifier.clone()));
     let fetch = move |request| async move { batches.fetch(request).await };
     let subscribe = move |request| async move { feed.subscribe(request).await };
     let routes = extra
@@ -205,11 +211,12 @@ async fn services(
         .add_service(DeadLettersServer::new(LettersService(context.clone())))
         .add_service(SubscriptionsServer::new(SubscriptionsService(context.clone())))
         .add_service(TransformsServer::new(TransformsService))
+        .add_service(verifications.max_decoding_message_size(bytes))
         .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }
 
-fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {
-    let control = &context.control;
+fn spawn_loops(tasks: &Tasks, verifier: &Verifier, data: &Path) {
+    let (context, control) = (&verifier.context, &verifier.context.control);
     if let Some(tls) = control.tls() {
         tasks.spawn("certificate", access::keep_certificate(Arc::clone(tls)));
     }
@@ -221,13 +228,14 @@ fn spawn_loops(tasks: &Tasks, context: &Context, data: &Path) {
     tasks.spawn("schema counts", roles::schemas::run_counts(context.clone()));
     tasks.spawn("set aside", delivery::run_set_aside(context.clone()));
     tasks.spawn("windows", windows::run(context.clone()));
+    tasks.spawn("verifications", verifier.clone().run());
     let (spool, cluster) = (Arc::clone(&context.spool), control.clone());
     let mut retentions = Retentions::new();
     let disk = Arc::clone(&spool);
     let keep = move |shard| keep(&cluster, shard, &mut retentions, disk.is_short());
     tasks.spawn("retention", spool::run_retention(spool, keep));
     tasks.spawn("audit", admin::run_audit(control.clone(), data.to_owned()));
-    tasks.spawn("gauges", update_gauges(control.clone(), Arc::clone(&context.spool)));
+    tasks.spawn("gauges", gauges::run(control.clone(), Arc::clone(&context.spool)));
 }
 
 /// A cache of exports' settings, by id: the version parsed last, and its retention.
@@ -321,56 +329,6 @@ fn short_of_headroom(state: &State, mine: impl Fn(&u64) -> bool) -> Vec<String> 
         Some(format!("export {name}: {left} s until its source deletes what is to be read next"))
     };
     state.exports().filter(reads).filter_map(short).collect()
-}
-
-/// Updates the gauges for as long as the node runs.
-async fn update_gauges(control: Control, spool: Arc<Spool>) {
-    let mut ticks = tokio::time::interval(Duration::from_secs(2));
-    let motion = Motion::watch(control.clone());
-    loop {
-        ticks.tick().await;
-        telemetry::group(control.leads(), control.applied());
-        telemetry::disk_free(spool.free_bytes());
-        telemetry::spool_bytes(spool.bytes());
-        update_memory(&spool);
-        control.read(|state| {
-            checkpoint::tell(&motion, state, control.node());
-            for export in state.exports() {
-                update_export(state, export);
-            }
-        });
-    }
-}
-
-fn update_memory(spool: &Spool) {
-    let Memory { captures, recent, sinks, feeds, .. } = spool.memory();
-    for (holder, bytes) in [
-        ("captures", captures.used()),
-        ("spool", recent.used() + spool.memory_bytes()),
-        ("sinks", sinks.used()),
-        ("feeds", feeds.used()),
-    ] {
-        telemetry::memory(holder, bytes);
-    }
-}
-
-fn update_export(state: &State, export: &Export) {
-    let captured = |shard: &Shard| shard.captured.as_ref().map_or(0, |at| at.sequence);
-    for sink in &export.sinks {
-        let behind = state.shards_of(export.id).map(|shard| {
-            let delivered = shard.delivered.get(&sink.name).map_or(0, |at| at.sequence);
-            captured(shard).saturating_sub(delivered)
-        });
-        telemetry::backlog(&export.name, &sink.name, behind.sum());
-    }
-    let failed = state.shards_of(export.id).filter(|shard| shard.needs_operator()).count();
-    let open = state.gaps().filter(|gap| {
-        gap.repair.is_empty() && gap.shard.is_some_and(|shard| shard.export_id == export.id)
-    });
-    telemetry::troubles(&export.name, failed as u64, open.count() as u64);
-    if let Some(left) = headroom(state, export.id, clock::now_ms()) {
-        telemetry::headroom(&export.name, left);
-    }
 }
 
 fn log_failure(listener: &'static str, served: Result<()>) {

@@ -7,6 +7,7 @@
 //! export, disappears.
 
 mod feeds;
+mod verified;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use tidegate_proto::Told;
 use tracing_subscriber::EnvFilter;
 
 pub use self::feeds::{FeedGauge, feed_open};
+pub(crate) use self::verified::verified;
 
 /// Changes captured into a spool. Labels: export.
 const CAPTURED_CHANGES: &str = "tidegate_captured_changes_total";
@@ -44,6 +46,9 @@ const DEAD_LETTERS: &str = "tidegate_dead_letters";
 const SUBSCRIPTION_BEHIND: &str = "tidegate_subscription_behind";
 /// Seconds from when a window was sealed until a sink had published it. Labels: export, sink.
 const PUBLISH_LAG: &str = "tidegate_window_publish_seconds";
+/// Until when a sink is verified, in seconds since 1970, and what differs in it. Labels: export, sink.
+const VERIFIED: &str = "tidegate_verified_through_timestamp_seconds";
+const DIFFERENCES: &str = "tidegate_verify_differences";
 /// Bytes sent to feed subscribers. Labels: export.
 const FED_BYTES: &str = "tidegate_feed_bytes_total";
 /// Bytes of batches that came from another region, as sent. Labels: from.
@@ -188,6 +193,11 @@ fn describe_cluster() {
     describe_gauge!(GAPS, all("recorded losses that are not repaired"));
     describe_gauge!(COPIES_BEHIND, all("copies of spools that are not in sync"));
     describe_gauge!(SNAPSHOT, all("captured part of the latest snapshot, from 0 to 1"));
+    describe_gauge!(VERIFIED, Unit::Seconds, all("until when all shards of a sink are verified"));
+    describe_gauge!(
+        DIFFERENCES,
+        all("keys and files that the last verification has left different")
+    );
     describe_gauge!(NODES_DOWN, all("nodes that are down"));
     describe_gauge!(UNDELIVERED, Unit::Seconds, all("age of the oldest change that a sink lacks"));
     describe_gauge!(LAST_DELIVERY, Unit::Seconds, all("time since the last delivery to a sink"));

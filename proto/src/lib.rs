@@ -18,6 +18,7 @@ mod progress; // adding up progress
 pub mod schema; // adding to a schema
 mod shard; // methods of `Shard`
 mod token; // positions in a feed
+mod verification; // what follows from the results of verifications
 pub mod window; // counts and hashes of windows
 mod wire; // encoding of gRPC messages
 

@@ -20,6 +20,12 @@ impl Shard {
         begun && self.anew == self.epoch && !reported && counts
     }
 
+    /// It is captured to its end, and will have no more changes.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.captured.as_ref().and_then(|at| at.progress.as_ref()).is_some_and(|it| it.ended)
+    }
+
     /// Its source is not being read, as the shard [waits](Shard::waits_for) for a sink.
     #[must_use]
     pub fn waits_for_sinks(&self) -> bool {
@@ -63,8 +69,7 @@ impl Shard {
     #[must_use]
     pub fn kept_until_ms(&self) -> Option<i64> {
         let captured = self.captured.as_ref().filter(|at| at.kept_until_ms != 0)?;
-        let ended = captured.progress.as_ref().is_some_and(|progress| progress.ended);
-        (!ended && !self.waits_for_sinks()).then_some(captured.kept_until_ms)
+        (!self.has_ended() && !self.waits_for_sinks()).then_some(captured.kept_until_ms)
     }
 
     /// The last change before those that a sink missed and that no snapshot has made up for; 0 if

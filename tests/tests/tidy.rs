@@ -40,7 +40,7 @@ const RANKS: [(&str, &[&[&str]]); 2] = [
             &["roles"],
             &["copies"],
             &["capture", "delivery", "windows"],
-            &["supervisor"],
+            &["supervisor", "verify", "gauges"],
             &["api", "simulation"],
             &["server"],
             &["documents"],

@@ -14,6 +14,7 @@ use crate::progress::{self, SnapshotProgress};
 use crate::table::{self, Rows};
 use crate::time;
 use crate::troubles::TroubleView;
+use crate::verified::VerifiedView;
 use crate::views::{ExportView, Names, RateView, ShardView};
 
 #[derive(Debug, Subcommand)]
@@ -87,6 +88,8 @@ struct ExportDetailView {
     shards_of: Vec<ShardView>,
     /// Its shards and sinks that have failed or stalled.
     troubles: Vec<TroubleView>,
+    /// How far each sink is verified; empty before the first verification.
+    verified: Vec<VerifiedView>,
     /// The export file as it was applied.
     spec: String,
 }
@@ -147,6 +150,7 @@ async fn show(mut cluster: Cluster, name: &str, format: Format) -> Result<()> {
         shards_of: ShardView::all(&answer, &names),
         export: ExportView { in_trouble: troubles.len(), ..ExportView::from(&export) },
         troubles,
+        verified: VerifiedView::all(&export, &answer.shards),
         spec: export.spec,
     };
     output::show(format, &document, detail)
@@ -213,5 +217,6 @@ fn detail(view: &ExportDetailView) -> String {
     ]);
     let shards = shard::table(&view.shards_of, &view.troubles);
     let spec = view.spec.trim_end();
-    format!("{facts}\n\n{shards}\n\n{spec}")
+    let parts = [facts, shards, VerifiedView::table(&view.verified), spec.to_owned()];
+    Vec::from_iter(parts.into_iter().filter(|it| !it.is_empty())).join("\n\n")
 }

@@ -25,6 +25,7 @@ mod steps;
 pub(crate) mod subscription;
 pub(crate) mod token;
 pub(crate) mod transform;
+pub(crate) mod verify;
 pub(crate) mod window;
 
 pub use self::docs::read_file_of_documents;
@@ -58,6 +59,7 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         Command::Snapshot(command) => snapshot::run(command, cluster()?, &common).await,
         Command::Schema(command) => schema::run(command, cluster()?, common.output).await,
         Command::Window(command) => window::run(command, common.nodes()?, common.output).await,
+        Command::Verify(args) => verify::run(args, common.nodes()?, common.output).await,
         Command::Sink(command) => sink::run(command, cluster()?, common.output).await,
         Command::Feed(command) => feed::run(command, &common).await,
         Command::Transform(command) => {

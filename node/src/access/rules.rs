@@ -93,6 +93,16 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
             ("DeleteSubscription", Rule::Role(Operator)),
         ],
     ),
+    (
+        "tidegate.v1.Verifications",
+        &[
+            ("GetVerification", Rule::Role(Viewer)),
+            ("StartVerification", Rule::Role(Operator)),
+            ("CancelVerification", Rule::Role(Operator)),
+            ("ListDifferences", Rule::Feed),
+            ("AskReader", Rule::Node),
+        ],
+    ),
     // It uses secrets as `Plan` does. The service also checks for the export's feed.
     ("tidegate.v1.Transforms", &[("TryTransforms", Rule::Role(Operator))]),
     ("tidegate.v1.Feed", &[("Subscribe", Rule::Feed)]),

@@ -6,4 +6,5 @@ pub mod feed; // an export's changes, for subscribers
 pub(crate) mod letters; // dead letters
 pub(crate) mod subscriptions; // durable subscriptions, for operators
 pub(crate) mod transforms; // trying transforms on rows
+pub(crate) mod verifications; // comparing sinks with their source
 pub(crate) mod windows; // windows

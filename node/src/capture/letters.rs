@@ -115,6 +115,7 @@ impl Letters {
                     sink: sink.clone(),
                     frame: frame.bytes().clone(),
                     replay: true,
+                    repair: false,
                 }),
             )?;
         }
@@ -172,6 +173,7 @@ impl Letters {
                 sink: it.sink.clone(),
                 frame: frame.bytes().clone(),
                 replay: false,
+                repair: false,
             }),
         )?;
         let (control, id, last) = (self.control.clone(), self.log.shard(), merge.last().0);
@@ -226,7 +228,7 @@ impl Letters {
     }
 }
 
-fn append(merge: &mut Merge, letters: impl Iterator<Item = Letter>) -> Result<()> {
+pub(super) fn append(merge: &mut Merge, letters: impl Iterator<Item = Letter>) -> Result<()> {
     let mut out = BatchBuilder::default();
     for letter in letters {
         if !out.is_empty() && out.bytes() + letter.frame.len() > BATCH_BYTES {

@@ -8,6 +8,7 @@
 
 mod cuts; // the marks of cuts
 mod documents; // a source's access to what was captured
+mod errands; // what a verification asks of a reader
 pub(crate) mod gaps; // history that a source no longer has
 mod letters; // dead letters, appended again
 pub(crate) mod merge; // snapshot rows and changes in one order
@@ -17,3 +18,6 @@ pub(crate) mod restart; // where a new reader continues
 mod snapshot; // rows, read in chunks while the stream continues
 mod stamps; // stamps that never go back
 mod transforms; // the export's transforms, before the spool
+
+pub(crate) use self::pace::Pace;
+pub(crate) use self::snapshot::rounds::covers;

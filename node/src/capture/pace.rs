@@ -33,13 +33,18 @@ impl Pace {
 
     /// Waits as long as `count` items take at the limit. They count even if the call is dropped.
     pub(crate) async fn after(&self, count: usize) {
+        self.after_since(count, Instant::now()).await;
+    }
+
+    /// The same, less the time since `began`, when work on those items began.
+    pub(crate) async fn after_since(&self, count: usize, began: Instant) {
         if self.per_second == 0 || count == 0 {
             return;
         }
         let cost = Duration::from_secs(1).mul_f64(count as f64 / f64::from(self.per_second));
         let until = {
             let mut next = self.next.lock().await;
-            *next = (*next).max(Instant::now()) + cost;
+            *next = (*next).max(began) + cost;
             *next
         };
         tokio::time::sleep_until(until).await;

@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::anchor::anchor;
 use self::begin::begin;
 use crate::capture::cuts::{Cuts, READ_WAIT_MAX};
+use crate::capture::errands::Errands;
 use crate::capture::gaps::losses::Losses;
 use crate::capture::gaps::mark::mark;
 use crate::capture::gaps::position;
@@ -102,6 +103,7 @@ pub(crate) async fn run(
     let mut reader = Reader {
         cuts: job.spec.window().map(|_| Cuts::new(control.clone(), id)),
         letters: Letters::new(control.clone(), Arc::clone(&log), epoch, job.spec.retention.clone()),
+        errands: Errands::new(&context, Arc::clone(&log), epoch, &job),
         transforming,
         losses: Losses::new(control, Arc::clone(&log), epoch, &job),
         context,
@@ -149,6 +151,7 @@ struct Reader {
     give_way: GiveWay,
     losses: Losses,
     letters: Letters,
+    errands: Errands,
     transforming: Transforming,
     /// `None` without windows.
     cuts: Option<Cuts>,
@@ -220,6 +223,7 @@ impl Reader {
             let has_letters = self.letters.step(&mut self.merge)?;
             let longest = if has_letters { LETTERS_WAIT_MAX } else { IDLE_MAX };
             let wait = if busy { BUSY } else { idle.min(longest) };
+            let wait = wait.min(self.errands.step(&mut self.merge, stream)?);
             let count = tokio::select! {
                 count = self.take_stream(stream, &mut out, wait) => count?,
                 // The next reader reads again what this call has taken.

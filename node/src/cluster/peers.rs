@@ -10,6 +10,7 @@ use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_proto::v1::admin_client::AdminClient;
 use tidegate_proto::v1::exchange_client::ExchangeClient;
 use tidegate_proto::v1::raft_client::RaftClient;
+use tidegate_proto::v1::verifications_client::VerificationsClient;
 use tidegate_transport::{Connector, Plain, Tls};
 use tonic::transport::{Channel, Endpoint};
 
@@ -76,6 +77,11 @@ impl Peers {
     /// A client for what operators may ask.
     pub(crate) fn admin(&self, address: &str) -> Result<AdminClient<Channel>> {
         self.channel(Purpose::Control, address).map(AdminClient::new)
+    }
+
+    /// A client for verifications, whose repairs are changes.
+    pub(crate) fn verifications(&self, address: &str) -> Result<VerificationsClient<Channel>> {
+        self.channel(Purpose::Changes, address).map(VerificationsClient::new)
     }
 
     /// A client for batches.

@@ -10,6 +10,7 @@ use tidegate_connectors::sinks::SinkSpec;
 use tidegate_connectors::transform::Transforms;
 
 use crate::config::letters::{self, DeadLettersConfig};
+use crate::config::verify::VerifyConfig;
 use crate::config::window::WindowConfig;
 
 /// Sinks of an export.
@@ -57,6 +58,8 @@ pub struct ExportSpec {
     transforms: Vec<toml::Table>,
     #[serde(default)]
     pub(crate) dead_letters: DeadLettersConfig,
+    #[serde(default)]
+    pub(crate) verify: VerifyConfig,
 }
 
 /// How the rows that are already in the source are read.

@@ -28,8 +28,8 @@ const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [
     ("sink", "delta", "kind", 6),
 ];
 /// The same for whole tables.
-const SINCE_OF_TABLE: [(&str, u32); 4] =
-    [("schema", 6), ("window", 7), ("transform", 8), ("dead-letters", 8)];
+const SINCE_OF_TABLE: [(&str, u32); 5] =
+    [("schema", 6), ("window", 7), ("transform", 8), ("dead-letters", 8), ("verify", 9)];
 
 /// The lowest level whose nodes can read this export file; 0 if all can.
 #[must_use]

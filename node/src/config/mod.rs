@@ -9,6 +9,7 @@ mod level;
 mod limits;
 mod memory;
 pub(crate) mod node;
+mod verify;
 mod window;
 
 pub use crate::old_paths::of_config::*;
@@ -20,4 +21,5 @@ pub(crate) use letters::DeadLettersConfig;
 pub use level::level;
 pub use limits::Limits;
 pub use node::{ClusterConfig, NodeConfig, NodeFlags};
+pub(crate) use verify::VerifyConfig;
 pub(crate) use window::WindowConfig;

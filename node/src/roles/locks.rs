@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tidegate_proto::v1::ShardId;
 use tokio::sync::OwnedMutexGuard;
 
+use crate::roles::errands::Errands;
+
 /// A lock for each shard, for the one task of this node that works on its log: its reader or its
 /// copy.
 ///
@@ -13,14 +15,18 @@ use tokio::sync::OwnedMutexGuard;
 /// replace its log. The task that follows it, under the same epoch or another, must not read the
 /// log before the first one has ended.
 #[derive(Debug, Default)]
-pub struct ShardLocks(Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>);
+pub struct ShardLocks {
+    locks: Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
+    /// What others want done by that task.
+    pub(crate) errands: Errands,
+}
 
 impl ShardLocks {
     /// Waits until no other task works on the log of `shard`, and keeps others away from it until
     /// the guard is dropped.
     pub(crate) async fn with(&self, shard: ShardId) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
             // Only when the map would have to grow: thousands of shards may start at once.
             if locks.len() == locks.capacity() {
                 locks.retain(|_, lock| Arc::strong_count(lock) > 1);

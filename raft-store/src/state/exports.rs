@@ -1,6 +1,6 @@
 //! The table of exports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_proto::v1::{
     Export, ExportDelete, ExportPut, ExportSetRate, ExportSetState, ExportState, Outcome, SinkRef,
@@ -124,6 +124,8 @@ fn new_export(at: At, command: ExportPut) -> Export {
         windowing: None,
         parks: command.parks,
         letters: 0,
+        verification: None,
+        verified: BTreeMap::new(),
     }
 }
 
@@ -148,7 +150,9 @@ fn updated(known: &Export, at: At, command: ExportPut) -> Result<Export, Outcome
         )));
     }
     let sinks: Vec<SinkRef> = command.sinks;
-    Ok(Export { spec: command.spec, version: at.index, sinks, ..known.clone() })
+    // Other transforms or another location would make that untrue.
+    let verified = BTreeMap::new();
+    Ok(Export { spec: command.spec, version: at.index, sinks, verified, ..known.clone() })
 }
 
 fn no_export(name: &str) -> Outcome {

@@ -9,14 +9,14 @@
 //! once an operator has finished the upgrade. A new cluster uses everything from the start.
 
 use tidegate_proto::v1::command::Kind;
-use tidegate_proto::v1::{FinishUpgrade, GapKind, Node, Outcome};
+use tidegate_proto::v1::{FinishUpgrade, Gap, GapKind, Node, Outcome};
 
 use super::State;
 use super::outcome::{Verdict, conflict, done, invalid};
 use crate::keys::Row;
 
 /// The highest level this build knows.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 
 /// The level at which the audit trail began.
 pub(super) const AUDIT: u32 = 5;
@@ -66,18 +66,13 @@ pub(super) fn needed(kind: &Kind) -> u32 {
         | Kind::SubscriptionReport(_)
         | Kind::SubscriptionReset(_)
         | Kind::SubscriptionDelete(_) => 8,
+        Kind::VerifyStart(_) | Kind::VerifyMove(_) | Kind::VerifyEnd(_) => 9,
         Kind::ExportPut(put) => put.level.max(u32::from(put.parks) * 8),
         // From then on, no node goes back.
         Kind::FinishUpgrade(finish) => finish.level.max(4),
         Kind::SinkFailed(_) | Kind::SinkRejoin(_) | Kind::SinkSetAside(_) => 4,
         Kind::Assign(assign) => u32::from(!assign.rescues.is_empty()),
-        Kind::RecordGap(record) => match &record.gap {
-            Some(gap) if !gap.collection.is_empty() => 5,
-            Some(gap) if gap.kind > GapKind::Reread.into() => 4,
-            Some(gap) if gap.kind > GapKind::PositionSet.into() => 3,
-            Some(gap) if !gap.awaits.is_empty() => 2,
-            Some(_) | None => 0,
-        },
+        Kind::RecordGap(record) => record.gap.as_ref().map_or(0, needed_for_gap),
         Kind::SnapshotBegin(begin) => u32::from(begin.repeats) * 4,
         Kind::RepairGap(repair) => u32::from(repair.by_source) * 3,
         Kind::SetPosition(set) => 1 + u32::from(!set.awaits.is_empty()),
@@ -86,6 +81,15 @@ pub(super) fn needed(kind: &Kind) -> u32 {
             let kinds = many.commands.iter().filter_map(|command| command.kind.as_ref());
             kinds.map(needed).max().unwrap_or(0)
         }
+    }
+}
+
+fn needed_for_gap(gap: &Gap) -> u32 {
+    match gap {
+        _ if !gap.collection.is_empty() => 5,
+        _ if gap.kind > GapKind::Reread.into() => 4,
+        _ if gap.kind > GapKind::PositionSet.into() => 3,
+        _ => 2 * u32::from(!gap.awaits.is_empty()),
     }
 }
 

@@ -22,6 +22,7 @@ mod shards;
 mod sinks;
 mod snapshots;
 mod subscriptions;
+mod verifications;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,6 +186,9 @@ impl State {
             Kind::SubscriptionReport(command) => self.take_report(at, command),
             Kind::SubscriptionReset(command) => self.reset_subscription(&command),
             Kind::SubscriptionDelete(command) => self.delete_subscription(&command),
+            Kind::VerifyStart(command) => self.start_verification(at, command),
+            Kind::VerifyMove(command) => self.move_verification(&command),
+            Kind::VerifyEnd(command) => self.end_verification(at, command),
             Kind::Many(_) | Kind::Audited(_) => Err(outcome::invalid("commands are not nested")),
         }
     }

@@ -18,7 +18,7 @@ pub(super) fn progress(shard: &Shard) -> Option<&Progress> {
 
 /// Whether other shards continue this one, or will once it is split.
 pub(super) fn has_ended(shard: &Shard) -> bool {
-    shard.splitting || progress(shard).is_some_and(|it| it.ended)
+    shard.splitting || shard.has_ended()
 }
 
 /// Requests another snapshot, of all rows, and returns its round. It replaces one that is under

@@ -27,6 +27,7 @@ mod shards;
 mod sinks;
 mod snapshots;
 mod subscriptions;
+mod verifications;
 mod windows;
 
 /// A state, and the index of its next command.

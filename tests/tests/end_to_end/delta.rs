@@ -213,6 +213,7 @@ async fn tables_equal_the_source_after_load_kills_and_a_split() {
     shop.change(3_000).await;
     settle(&cluster, &shop.store, "second").await;
     assert_equal(&cluster, &shop, engine);
+    crate::verify::assert_equal(&cluster, EXPORT);
 }
 
 #[tokio::test(flavor = "multi_thread")]

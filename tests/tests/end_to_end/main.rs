@@ -48,6 +48,7 @@ mod subscriptions;
 mod tokens;
 mod transforms;
 mod troubles;
+mod verify;
 mod windows;
 mod wrong_credentials;
 mod zombies;

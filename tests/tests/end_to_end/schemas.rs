@@ -203,6 +203,8 @@ async fn ordinary_deserializers_read_documents_that_gain_lose_and_change_fields(
         write(&cluster, &store, "a", json).await;
         cluster.until("it is delivered", delivered(count)).await;
     }
+    let (code, answer) = crate::verify::verify(&cluster, EXPORT, &[]);
+    assert!(code == 0 && answer["state"] == "partial", "{answer:#}");
     store.delete("orders", ["a".to_owned()]).await.unwrap();
     cluster.until("the delete is delivered", delivered(4)).await;
     for format in FORMATS {

@@ -1,9 +1,9 @@
-//! Takes a frame apart where some of its changes stand for others: copies of dead letters, and changes
-//! that newer transforms can mend.
+//! Takes a frame apart where some of its changes stand for others: copies of dead letters, repairs, and
+//! changes that newer transforms can mend.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tidegate_proto::v1::{Change, ChangeBatch, Operation};
+use tidegate_proto::v1::{Change, ChangeBatch, Letter, Operation};
 use tidegate_proto::{Codec, Frame, Sequence, Stamp};
 
 use crate::error::{Error, ErrorKind, Result};
@@ -80,8 +80,9 @@ impl Mender {
         for run in batch.changes.chunk_by(|one, two| is_plain(one) && is_plain(two)) {
             let from = next;
             next += run.len();
-            if batch.letters && !run[0].letter().is_some_and(|it| it.replay && it.sink == self.sink)
-            {
+            let is_own = |it: &&Letter| (it.replay || it.repair) && it.sink == self.sink;
+            let letter = run[0].letter().filter(is_own);
+            if batch.letters && letter.is_none() {
                 continue;
             }
             let place = frame.first().plus(from as u64);
@@ -96,7 +97,7 @@ impl Mender {
                     content.collections.iter().map(|it| version_of(batch, it)).collect();
             }
             (content.captured_ms, content.clock) = (batch.captured_ms, batch.clock + from as u64);
-            let letter = batch.letters.then(|| own.first().0);
+            let letter = letter.filter(|it| it.replay).map(|_| own.first().0);
             pieces.push(Piece {
                 batch: SinkBatch::new(&own, content)?.moved(frame.epoch(), place),
                 letter,

@@ -9,7 +9,7 @@ use tonic::async_trait;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
-use crate::sinks::{Opened, Publisher, SinkShard, Surroundings, Wanted};
+use crate::sinks::{Opened, Publisher, ReadBack, SinkShard, Surroundings, Wanted};
 
 inventory::collect!(SinkKind);
 
@@ -84,6 +84,12 @@ pub trait SinkSettings: Debug + Send + Sync {
     /// Changes nothing.
     async fn publisher(&self, _of: &SinkShard) -> Result<Box<dyn Publisher>> {
         Err(Error::new(ErrorKind::Config, "this sink cannot publish windows"))
+    }
+
+    /// For comparing the target with its source. `of` names the export's first shard; its epoch means
+    /// nothing.
+    async fn read_back(&self, _of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+        Err(Error::new(ErrorKind::Config, "this sink cannot be read back"))
     }
 
     /// Whether it hides changes until their window is published. It then cannot go on without windows.

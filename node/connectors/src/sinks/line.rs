@@ -5,8 +5,9 @@ use tidegate_proto::{Documents, Key, Told};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
+use crate::sinks::digest::Members;
 use crate::sinks::json::{ExtendedJson, layouts, write_details, write_document, write_transform};
-use crate::sinks::{ChangeId, SinkBatch, SinkShard};
+use crate::sinks::{ChangeId, Content, SinkBatch, SinkShard};
 
 /// Writes the changes of one batch.
 pub(super) struct LineWriter<'a> {
@@ -86,6 +87,16 @@ impl<'a> LineWriter<'a> {
             None => out.extend_from_slice(b"null"),
         }
         Ok(())
+    }
+}
+
+/// What a line that is read back says of its key.
+pub(super) fn content_of(line: &Members<'_>) -> Content {
+    match line.get("document") {
+        Some(document) => Content::Row { document: document.digest, columns: 0 },
+        None if line.get("too_large").is_none() => Content::Absent,
+        None if line.string("operation").is_some_and(|it| it == "delete") => Content::Absent,
+        None => Content::Unknown,
     }
 }
 

@@ -13,6 +13,7 @@ mod config;
 pub(crate) mod contract;
 #[cfg(feature = "delta")]
 mod delta;
+mod digest;
 mod json;
 #[cfg(feature = "jsonl")]
 mod jsonl;
@@ -26,6 +27,7 @@ mod manifest;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod publisher;
+mod read_back;
 #[cfg(feature = "objects")]
 mod store;
 mod surroundings;
@@ -62,6 +64,7 @@ pub use self::manifest::Manifest;
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresConfig;
 pub use self::publisher::{Due, Findings, Publisher};
+pub use self::read_back::{Content, Coverage, FoundRow, Keeps, ReadBack, Reading, Take, Written};
 pub use self::surroundings::{SnapshotWatch, Surroundings, WindowWatch};
 pub use self::wanted::Wanted;
 use crate::error::{Error, ErrorKind, Result};

@@ -138,6 +138,36 @@ pub trait Source: Send + Sync {
         self.chunk(shard, chunk, cursor).await
     }
 
+    /// What [`Page::seen`] would be for a page that is read now. Without it, the source cannot be
+    /// compared with its sinks.
+    async fn seen_now(&self) -> Result<Bytes> {
+        let why = format!("a {} source has no rows to compare a sink with", self.traits().kind);
+        Err(Error::new(ErrorKind::Config, why))
+    }
+
+    /// The number of chunks of [`Source::scan`], the same each time. Call this before a scan.
+    async fn scan_chunks(&self, shard: &ShardSpec) -> Result<u32> {
+        Ok(self.anchor(shard).await?.chunks)
+    }
+
+    /// Like [`Source::chunk_of`], for a comparison with sinks: on any node, without a stream, and always
+    /// from the store itself. A row that the stream may give otherwise is `Details.looked_up`, and is not
+    /// compared. `Gone` if rows may have been missed.
+    async fn scan(
+        &self,
+        shard: &ShardSpec,
+        collection: &str,
+        chunk: u32,
+        cursor: &[u8],
+    ) -> Result<Box<dyn ChunkReader>> {
+        self.chunk_of(shard, collection, chunk, cursor).await
+    }
+
+    /// Whether changes of this key belong to `shard`.
+    fn owns(&self, _shard: &ShardSpec, _collection: &str, _key: &[u8]) -> bool {
+        true
+    }
+
     /// The top-level fields that keys are made of, if it knows. Hiding one of them hides the key.
     async fn key_fields(&self) -> Result<Vec<String>> {
         Ok(Vec::new())

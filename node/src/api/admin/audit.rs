@@ -2,8 +2,8 @@
 
 use tidegate_proto::v1::{
     Actor, Assign, Audited, CallerKind, Command, ExportPut, ExportSetRate, ExportState, Grant,
-    GrantRevoke, LettersPurge, RepairGap, Role, SetPosition, ShardId, SnapshotStart,
-    SubscriptionReset, command::Kind,
+    GrantRevoke, LettersPurge, RepairGap, Role, Scope, SetPosition, ShardId, SnapshotStart,
+    SubscriptionReset, VerifyOrder, command::Kind,
 };
 use tidegate_raft_store::{COMMAND_VERSION, State};
 
@@ -58,6 +58,8 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         Kind::LettersPurge(it) => purge(&export(it.export_id), it),
         Kind::SubscriptionReset(it) => reset(&export(it.export_id), it),
         Kind::SubscriptionDelete(it) => subscription("delete", &export(it.export_id), &it.name),
+        Kind::VerifyStart(it) => verify(&export(it.export_id), it.order.as_ref()?),
+        Kind::VerifyEnd(it) => format!("verify {} --cancel", export(it.export_id)),
         Kind::GrantPut(it) => grant(it.grant.as_ref()?),
         Kind::GrantRevoke(it) => revoke(it),
         Kind::AccessRequire(_) => "access require".to_owned(),
@@ -86,6 +88,7 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         | Kind::AuditTrim(_)
         | Kind::LettersParked(_)
         | Kind::LettersMoved(_)
+        | Kind::VerifyMove(_)
         | Kind::SubscriptionJoin(_)
         | Kind::SubscriptionReport(_) => return None,
     })
@@ -154,13 +157,23 @@ fn leave_out(shard: &str, reason: &str) -> String {
     format!("window leave-out {shard} --reason {}", word(reason))
 }
 
-/// The beginning of a key is out of a row, so it is left out.
+fn verify(export: &str, order: &VerifyOrder) -> String {
+    let sinks: String = order.sinks.iter().map(|sink| format!(" --sink {}", word(sink))).collect();
+    let repair = if order.repair { " --repair" } else { "" };
+    format!("verify {export}{sinks}{}{repair}", scope(order.scope.as_ref()))
+}
+
 fn snapshot(export: &str, start: &SnapshotStart) -> String {
     let mut act = format!("snapshot start {export}");
     for index in &start.shards {
         act += &format!("/{}", ShardId { export_id: start.export_id, index: *index });
     }
-    let scope = start.scope.clone().unwrap_or_default();
+    act + &scope(start.scope.as_ref())
+}
+
+/// The beginning of a key is out of a row, so it is left out.
+fn scope(scope: Option<&Scope>) -> String {
+    let (scope, mut act) = (scope.cloned().unwrap_or_default(), String::new());
     if !scope.collection.is_empty() {
         act += &format!(" --collection {}", word(&scope.collection));
     }

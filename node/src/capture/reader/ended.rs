@@ -34,7 +34,7 @@ pub(crate) async fn end(
     shard: &Shard,
     merge: &mut Merge,
 ) -> Result<()> {
-    if has_ended(shard) && !merge.progress().ended {
+    if shard.has_ended() && !merge.progress().ended {
         let policy = policy(job.spec.snapshot.on_gap(), job.source.traits().rows);
         let lost = shard.captured.as_ref().map_or(0, |at| at.sequence);
         let name = shard.spec.as_ref().map_or("", |spec| spec.name.as_str());
@@ -60,11 +60,6 @@ pub(crate) async fn end(
     merge.end()
 }
 
-fn has_ended(shard: &Shard) -> bool {
-    let progress = shard.captured.as_ref().and_then(|at| at.progress.as_ref());
-    progress.is_some_and(|progress| progress.ended)
-}
-
 /// The shards that continue where `shard`, or a child of it, was split: each with its epoch and the
 /// last sequence that was captured of it.
 fn heirs(state: &State, shard: &Shard) -> Vec<(ShardId, u64, u64)> {
@@ -74,7 +69,7 @@ fn heirs(state: &State, shard: &Shard) -> Vec<(ShardId, u64, u64)> {
         let is_child =
             |it: &&Shard| it.spec.as_ref().is_some_and(|spec| spec.parents.contains(name));
         for child in state.shards_of(export).filter(is_child) {
-            if has_ended(child) {
+            if child.has_ended() {
                 ended.push(child);
             } else {
                 let last = child.captured.as_ref().map_or(0, |at| at.sequence);

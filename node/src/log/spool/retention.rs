@@ -50,14 +50,16 @@ pub fn not_needed(shard: &Shard, export: &Export) -> Sequence {
     Sequence(least.unwrap_or(captured).min(captured))
 }
 
-/// The last sequence of a shard that no dead letter needs, and no subscription that is at most
-/// `behind_bytes` behind.
+/// The last sequence of a shard that no dead letter needs, and no subscription or verification
+/// that is at most `behind_bytes` behind.
 pub(crate) fn not_held(state: &State, shard: &Shard, behind_bytes: u64) -> Sequence {
     let id = shard.id.unwrap_or_default();
     let letters = state.letters_of(id).filter(|it| !state.is_letter_lost(it)).map(|it| it.at - 1);
     let subscriptions = state.subscriptions_of(id.export_id).map(|it| it.acknowledged_of(shard));
-    let subscriptions = subscriptions.filter(|has| shard.bytes_after(*has) <= behind_bytes);
-    Sequence(letters.chain(subscriptions).min().unwrap_or(u64::MAX))
+    let verification = state.verifying(id.export_id).map(|it| it.held.get(id.index as usize));
+    let readers = subscriptions.chain(verification.map(|held| held.copied().unwrap_or(0)));
+    let readers = readers.filter(|has| shard.bytes_after(*has) <= behind_bytes);
+    Sequence(letters.chain(readers).min().unwrap_or(u64::MAX))
 }
 
 /// The change after which sinks miss deletes: sinks that are set aside, or are back but not yet

@@ -82,6 +82,7 @@ async fn every_field_is_right_or_named() {
     settle(&cluster, &store, "first").await;
     write(&store, "odd", &[("second", r#"{"n":"seven","whole":0.5,"late":"x"}"#)]).await;
     settle(&cluster, &store, "second").await;
+    crate::verify::assert_equal(&cluster, EXPORT);
     let queries =
         ["odd", "dates", "wide"].map(|table| format!("SELECT * FROM {table} ORDER BY _key"));
     for engine in engines() {

@@ -59,6 +59,7 @@ async fn topics_keys_values_and_tombstones_are_those_of_debezium() {
             assert_eq!(json!(ours.remove(&key)).to_string(), json!(values).to_string(), "{key:?}");
         }
         assert_eq!(ours, Records::new());
+        crate::verify::assert_equal(&cluster, name);
     }
 }
 

@@ -15,6 +15,7 @@ use tidegate_tests::postgres::Postgres;
 
 use super::EXPORT;
 use super::expected::{State, canonical, own};
+use crate::verify;
 
 const KINDS: [&str; 4] = ["jsonl", "kafka", "lake", "postgres"];
 const FORMS: [&str; 2] = ["own", "canonical"];
@@ -73,6 +74,7 @@ impl Targets {
             }
             assert_eq!(found, State::new(), "{name} has more");
         }
+        verify::assert_equal(cluster, EXPORT);
     }
 
     /// Of the first increment of a document, in the lake and in the database.

@@ -131,7 +131,7 @@ pub(super) fn merge(files: &[OldFile]) -> Result<NewFile> {
 }
 
 /// A reader of its live rows.
-fn open(file: &OldFile) -> Result<ParquetRecordBatchReaderBuilder<Bytes>, ParquetError> {
+pub(super) fn open(file: &OldFile) -> Result<ParquetRecordBatchReaderBuilder<Bytes>, ParquetError> {
     let open = |options| {
         ParquetRecordBatchReaderBuilder::try_new_with_options(file.bytes.clone(), options)
     };

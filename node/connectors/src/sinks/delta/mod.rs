@@ -20,6 +20,7 @@ mod keeper;
 mod log;
 mod names;
 mod owner;
+mod read_back;
 mod replace;
 mod rows;
 mod table;
@@ -38,6 +39,7 @@ use tidegate_proto::v1::{Check, Table};
 use tonic::async_trait;
 
 use self::config::DeltaConfig;
+use self::read_back::DeltaReadBack;
 use self::table::Tables;
 use self::unit::DeltaUnit;
 pub use self::vacuum::clean_table;
@@ -47,7 +49,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{OwnedTask, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::store::{Location, Store};
-use crate::sinks::{Limits, Opened, Publisher, Sink, SinkShard, Surroundings, Unit, Wanted};
+use crate::sinks::{
+    Limits, Opened, Publisher, ReadBack, Sink, SinkShard, Surroundings, Unit, Wanted,
+};
 
 /// What errors call the target.
 const SYSTEM: &str = "the tables";
@@ -146,6 +150,12 @@ impl SinkSettings for Delta {
             ..self.table(&of.export, name)
         });
         Ok(Some(tables.collect()))
+    }
+
+    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+        Ok(Arc::new(
+            DeltaReadBack::open(Arc::clone(&self.config), self.store()?, &of.export).await?,
+        ))
     }
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {

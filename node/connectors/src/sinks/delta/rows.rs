@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use arrow::datatypes::Field;
 use tidegate_proto::document::Dictionary;
-use tidegate_proto::v1::Change;
 use tidegate_proto::{Documents, Key, KeyPart};
 
 use super::columns::{Columns, KEY_BYTES, Own};
@@ -91,7 +90,10 @@ impl Rows<'_> {
         let (batch, change) = (&of.batch.batch, &of.batch.batch.changes[of.index]);
         let time = |ms: i64| ms.checked_mul(1000).filter(|it| *it != 0).map(Cell::Timestamp);
         let cell = match own {
-            Own::Key => return values.write(row, |out| write_key(change, out)),
+            Own::Key => {
+                return values
+                    .write(row, |out| write_key(&Key::from_bytes(change.key.clone()), out));
+            }
             Own::Document | Own::Before => {
                 let [after, before] = layouts(change);
                 let (document, layout) = match own == Own::Document {
@@ -176,9 +178,8 @@ impl Pending {
 }
 
 /// A string as it is, any other key as JSON.
-fn write_key(change: &Change, out: &mut Vec<u8>) -> Result<()> {
+pub(super) fn write_key(key: &Key, out: &mut Vec<u8>) -> Result<()> {
     let damaged = |_| Error::new(ErrorKind::Corrupt, "a key does not decode");
-    let key = Key::from_bytes(change.key.clone());
     match &key.parts().map_err(damaged)?[..] {
         [KeyPart::String(text)] => out.extend_from_slice(text.as_bytes()),
         _ => key.write_json(out).map_err(damaged)?,

@@ -9,6 +9,7 @@
 mod fence;
 mod files;
 mod position;
+mod read_back;
 mod windows;
 
 use std::io::Write as _;
@@ -22,13 +23,14 @@ use tidegate_proto::v1::Check;
 use tonic::async_trait;
 
 use self::files::{Files, explain};
+use self::read_back::JsonlReadBack;
 use self::windows::JsonlPublisher;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::line::LineWriter;
 use crate::sinks::{
-    ExtendedJson, Extent, Limits, Opened, Publisher, Sink, SinkBatch, SinkShard, Unit,
+    ExtendedJson, Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Unit,
 };
 
 /// What errors call the target.
@@ -119,6 +121,12 @@ impl SinkSettings for JsonlConfig {
             Err(error) => Err(error.to_string()),
         };
         vec![check_result("jsonl", outcome)]
+    }
+
+    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+        let no_files = || Error::new(ErrorKind::Config, "standard output cannot be read back");
+        let folder = self.path.as_ref().ok_or_else(no_files)?.into();
+        Ok(Arc::new(JsonlReadBack { folder, of: of.clone(), extended: self.extended_json }))
     }
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {

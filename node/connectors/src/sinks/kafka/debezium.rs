@@ -12,8 +12,10 @@ use unicode_properties::{GeneralCategory, GeneralCategoryGroup, UnicodeGeneralCa
 
 use crate::bson::{self, Bson, Dialect, Document};
 use crate::error::Result;
+use crate::sinks::digest::{self, Members};
 use crate::sinks::line::{field, push_number, push_unless_zero};
-use crate::sinks::{SinkBatch, SinkShard};
+use crate::sinks::read_back::ColumnSum;
+use crate::sinks::{Content, SinkBatch, SinkShard};
 
 const SOURCE_HEAD: &str =
     concat!(r#"{"version":"tidegate-"#, env!("CARGO_PKG_VERSION"), r#"","connector":"mongodb""#);
@@ -36,13 +38,7 @@ impl<'a> Envelopes<'a> {
     }
 
     pub(super) fn key(&self, change: &Change, topic: &str, out: &mut Vec<u8>) -> Result<()> {
-        if self.with_schema {
-            schema::begin_key(topic, out);
-        }
-        out.extend_from_slice(br#"{"id":"#);
-        embed(&id(change)?, ",", out);
-        self.end(out);
-        Ok(())
+        write_key(&Key::from_bytes(change.key.clone()), self.with_schema.then_some(topic), out)
     }
 
     /// With `too_large`, a note with that number of bytes takes the place of the documents.
@@ -64,7 +60,8 @@ impl<'a> Envelopes<'a> {
         match (self.documents.after(change)?, too_large) {
             (Some(_), Some(bytes)) => {
                 let rest = format!(r#","$too_large":{bytes}}}"#);
-                let note = [br#"{"_id":"#, &id(change)?[..], rest.as_bytes()].concat();
+                let id = id(&Key::from_bytes(change.key.clone()))?;
+                let note = [br#"{"_id":"#, &id[..], rest.as_bytes()].concat();
                 embed(&note, ",", field("after", out));
             }
             (after, _) => document(after, &details.layout, field("after", out))?,
@@ -114,7 +111,7 @@ impl<'a> Envelopes<'a> {
         if details.session.is_empty() {
             out.extend_from_slice(br#","lsid":null,"txnNumber":null"#);
         } else {
-            strict(&details.session, field("lsid", out))?;
+            embed(&strict(&details.session)?, ",", field("lsid", out));
             push_number(details.transaction, field("txnNumber", out));
         }
         push_unless_zero(if details.wall_time { ms } else { 0 }, field("wallTime", out));
@@ -127,26 +124,62 @@ impl<'a> Envelopes<'a> {
     }
 }
 
+/// With the schema of that topic, if one is given.
+pub(super) fn write_key(key: &Key, schema_of: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
+    schema_of.inspect(|topic| schema::begin_key(topic, out));
+    out.extend_from_slice(br#"{"id":"#);
+    embed(&id(key)?, ",", out);
+    out.extend_from_slice(if schema_of.is_some() { b"}}" } else { b"}" });
+    Ok(())
+}
+
+/// Undoes [`write_key`] for an `_id` that is an ObjectId, a string or a whole number.
+pub(super) fn key_of(written: &[u8], with_schema: bool) -> Option<Key> {
+    let id = payload(written, with_schema)?.string("id")?;
+    match Members::of(id.as_bytes()) {
+        Some(tagged) => Key::string(&tagged.string("$oid")?).ok(),
+        None => digest::key_of(id.as_bytes()),
+    }
+}
+
+/// What a value that is read back says of its key; `None` if it is no envelope.
+pub(super) fn content_of(value: &[u8], with_schema: bool) -> Option<Content> {
+    let envelope = payload(value, with_schema).filter(|it| it.get("op").is_some())?;
+    let Some(after) = envelope.string("after") else { return Some(Content::Absent) };
+    Some(match Members::of(after.as_bytes())?.get("$too_large") {
+        Some(_) => Content::Unknown,
+        None => ColumnSum::default().with(after.as_bytes()),
+    })
+}
+
+fn payload(written: &[u8], with_schema: bool) -> Option<Members<'_>> {
+    Members::of(if with_schema { Members::of(written)?.get("payload")?.text } else { written })
+}
+
 /// From the key, which all changes of a document share, so that compaction takes them for the same.
-fn id(change: &Change) -> Result<Vec<u8>> {
+fn id(key: &Key) -> Result<Vec<u8>> {
     let mut json = Vec::new();
-    bson::key::write_id(&Key::from_bytes(change.key.clone()), &mut json)?;
+    bson::key::write_id(key, &mut json)?;
     Ok(json)
+}
+
+/// What `after` and `before` have as text.
+pub(super) fn strict_json(document: Part<'_>, layout: &[u8]) -> Result<Vec<u8>> {
+    strict(&bson::restore(document, layout)?)
 }
 
 fn document(document: Option<Part<'_>>, layout: &[u8], out: &mut Vec<u8>) -> Result<()> {
     match document {
-        Some(document) => strict(&bson::restore(document, layout)?, out)?,
+        Some(document) => embed(&strict_json(document, layout)?, ",", out),
         None => out.extend_from_slice(b"null"),
     }
     Ok(())
 }
 
-fn strict(document: &[u8], out: &mut Vec<u8>) -> Result<()> {
+fn strict(document: &[u8]) -> Result<Vec<u8>> {
     let mut json = Vec::with_capacity(2 * document.len());
     bson::write_json(Bson::Document(Document::new(document)?), Dialect::JavaStrict, &mut json)?;
-    embed(&json, ",", out);
-    Ok(())
+    Ok(json)
 }
 
 fn update(update: Option<Part<'_>>, layout: &[u8], out: &mut Vec<u8>) -> Result<()> {

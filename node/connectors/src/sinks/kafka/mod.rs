@@ -17,8 +17,10 @@ mod debezium;
 mod errors;
 mod fence;
 mod names;
+mod partitions;
 mod producer;
 mod properties;
+mod read_back;
 mod records;
 mod registry;
 mod topics;
@@ -35,13 +37,14 @@ use tonic::async_trait;
 
 use self::config::{KafkaConfig, ValueFormat};
 use self::fence::Owner;
+use self::read_back::KafkaReadBack;
 use self::registry::Registry;
 use self::transaction::Transaction;
 use self::windows::KafkaPublisher;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
-use crate::sinks::{Limits, Opened, Publisher, Sink, SinkShard, Surroundings, Unit};
+use crate::sinks::{Limits, Opened, Publisher, ReadBack, Sink, SinkShard, Surroundings, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "Kafka";
@@ -87,6 +90,10 @@ impl SinkSettings for KafkaConfig {
                 .push(check_result("schema registry", checked.await.map_err(|it| it.to_string())));
         }
         checks
+    }
+
+    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+        Ok(Arc::new(KafkaReadBack::new(self, of)?))
     }
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {

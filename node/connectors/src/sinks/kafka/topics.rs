@@ -78,6 +78,12 @@ impl<'a> Topics<'a> {
         Ok(policy.is_none_or(|it| it.contains("compact")))
     }
 
+    /// Whether it drops old records whatever their keys; also if the user may not read that.
+    pub(super) fn expires(&self, name: &str) -> Result<bool> {
+        let policy = self.property(&Admin::new(self.config, &[])?, name, "cleanup.policy")?;
+        Ok(policy.is_none_or(|it| it.contains("delete")))
+    }
+
     /// Whether the broker with this id knows the setting `name`, and the user may see that.
     pub(super) fn broker_has(&self, id: i32, name: &str) -> Result<bool> {
         let (admin, asked) = (Admin::new(self.config, &[])?, [ResourceSpecifier::Broker(id)]);

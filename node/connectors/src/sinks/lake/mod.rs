@@ -19,6 +19,7 @@ mod form;
 mod gather;
 mod manifest;
 mod names;
+mod read_back;
 mod rows;
 mod shred;
 mod sweep;
@@ -38,13 +39,14 @@ pub use self::config::{Compression, LakeConfig};
 use self::encode::FileSettings;
 use self::gather::{OpenFiles, Sealed};
 pub use self::manifest::read_manifest;
+use self::read_back::LakeReadBack;
 use self::sweep::Sweeper;
 use self::windows::LakePublisher;
 use crate::error::Result;
 use crate::kit::{clock, compute, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::store::{Location, Store};
-use crate::sinks::{Extent, Limits, Opened, Publisher, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::{Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Unit};
 
 /// What errors call the target.
 const SYSTEM: &str = "the lake";
@@ -100,6 +102,11 @@ impl SinkSettings for LakeConfig {
 
     async fn answers(&self) -> bool {
         self.address().answers().await
+    }
+
+    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+        let store = Store::open(&self.address())?;
+        Ok(Arc::new(LakeReadBack { store, of: of.clone(), extended: self.extended_json }))
     }
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {

@@ -19,7 +19,7 @@ const NULL: [u8; 4] = (-1_i32).to_be_bytes();
 /// The OID of the type `text`, for arrays.
 const TEXT_OID: u32 = 25;
 /// Longer keys are cut and end in a hash: an index entry has at most 2704 bytes.
-const KEY_BYTES_MAX: usize = 2000;
+pub(super) const KEY_BYTES_MAX: usize = 2000;
 const HASH_BYTES: usize = 32;
 /// Bytes that are sent at a time.
 const PIECE_BYTES: usize = 256 << 10;
@@ -51,15 +51,13 @@ pub(super) struct Encoder<'a> {
     /// The number of the table, if the rows go through a staging table.
     staged_for: Option<i32>,
     out: Vec<u8>,
-    json: Vec<u8>,
     problems: Vec<String>,
 }
 
 impl<'a> Encoder<'a> {
     /// Creates an encoder for rows of `shard`, which is its id in the checkpoint table.
     pub(super) fn new(layout: &'a Layout, shard: i32, staged_for: Option<i32>) -> Self {
-        let (json, problems) = (Vec::new(), Vec::new());
-        Self { layout, shard, staged_for, out: HEADER.to_vec(), json, problems }
+        Self { layout, shard, staged_for, out: HEADER.to_vec(), problems: Vec::new() }
     }
 
     /// Adds one row.
@@ -123,21 +121,12 @@ impl<'a> Encoder<'a> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Writes a key of one string as that string, and any other key as JSON.
     fn key(&mut self, change: &Change) -> Result<()> {
-        let key = Key::from_bytes(change.key.clone());
-        let parts = key.parts().map_err(|_| corrupt("a key"))?;
-        if let [KeyPart::String(text)] = parts.as_slice() {
-            if !text.contains('\0') {
-                self.bytes(text.as_bytes());
-                return Ok(());
-            }
+        let start = self.open();
+        if key_text(&Key::from_bytes(change.key.clone()), &mut self.out)? {
             self.problem("key", convert::NUL);
         }
-        self.json.clear();
-        key.write_json(&mut self.json).map_err(|_| corrupt("a key"))?;
-        self.out.extend_from_slice(&length(self.json.len()));
-        self.out.extend_from_slice(&self.json);
+        self.close(start);
         Ok(())
     }
 
@@ -162,17 +151,10 @@ impl<'a> Encoder<'a> {
         self.close_json(start, Cell::Details.name())
     }
 
-    /// JSON that `jsonb` would refuse becomes an object with its text.
     fn close_json(&mut self, start: usize, name: &str) -> Result<()> {
-        if convert::has_nul(&self.out[start + 5..]) {
-            self.json.clear();
-            self.json.extend_from_slice(&self.out[start + 5..]);
-            let text = str::from_utf8(&self.json).map_err(|_| corrupt("a document"))?;
+        if let Some(wrapped) = without_nul(&self.out[start + 5..])? {
             self.out.truncate(start + 5);
-            self.out.extend_from_slice(b"{\"$json\":");
-            serde_json::to_writer(&mut self.out, text)
-                .map_err(|error| corrupt("a document").because(error))?;
-            self.out.push(b'}');
+            self.out.extend(wrapped);
             self.problem(name, convert::NUL);
         }
         self.close(start);
@@ -241,9 +223,31 @@ impl<'a> Encoder<'a> {
     }
 }
 
+/// Appends a key of one string as that string, and any other key as JSON. Returns whether it is a string
+/// that `text` would refuse.
+pub(super) fn key_text(key: &Key, out: &mut Vec<u8>) -> Result<bool> {
+    let parts = key.parts().map_err(|_| corrupt("a key"))?;
+    let text = if let [KeyPart::String(text)] = parts.as_slice() { Some(text) } else { None };
+    let has_nul = text.is_some_and(|it| it.contains('\0'));
+    match text.filter(|_| !has_nul) {
+        Some(text) => out.extend_from_slice(text.as_bytes()),
+        None => key.write_json(out).map_err(|_| corrupt("a key"))?,
+    }
+    Ok(has_nul)
+}
+
+/// For JSON that `jsonb` would refuse: an object with its text.
+pub(super) fn without_nul(json: &[u8]) -> Result<Option<Vec<u8>>> {
+    if !convert::has_nul(json) {
+        return Ok(None);
+    }
+    let text = str::from_utf8(json).map_err(|_| corrupt("a document"))?;
+    Ok(Some(serde_json::json!({ "$json": text }).to_string().into_bytes()))
+}
+
 /// The key as stored for comparison: correctly ordered, and short enough for an index. A key that
 /// was cut is longer than any that was not.
-fn stored_key(key: &Bytes) -> Bytes {
+pub(super) fn stored_key(key: &Bytes) -> Bytes {
     if key.len() <= KEY_BYTES_MAX {
         return key.clone();
     }

@@ -38,7 +38,7 @@ pub(super) struct Columns {
 /// The decisions about a table's fields.
 #[derive(Clone, Debug)]
 pub(super) struct TableColumns {
-    layout: Arc<Layout>,
+    pub(super) layout: Arc<Layout>,
     /// Fields with a column, and those that cannot have one.
     decided: HashSet<String>,
     /// All columns are in use, so all other fields stay in the document.

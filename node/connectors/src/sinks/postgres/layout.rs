@@ -67,7 +67,12 @@ impl Cell {
 
     /// Whether it contains a part of the document.
     pub(super) fn is_part(&self) -> bool {
-        matches!(self, Self::Declared(_) | Self::Inferred(_))
+        self.part().is_some()
+    }
+
+    /// Which part that is.
+    pub(super) fn part(&self) -> Option<&Column> {
+        if let Self::Declared(column) | Self::Inferred(column) = self { Some(column) } else { None }
     }
 
     /// The name of the type as PostgreSQL prints it.

@@ -30,6 +30,7 @@ mod names;
 mod numeric;
 mod pending;
 mod pooler;
+mod read_back;
 mod refusals;
 mod rights;
 mod staging;
@@ -50,6 +51,7 @@ use self::commits::Committer;
 pub use self::config::PostgresConfig;
 use self::gather::{PendingBatches, Sealed, TableNaming};
 use self::infer::Columns;
+use self::read_back::PostgresReadBack;
 use self::refusals::Search;
 use self::windows::PostgresPublisher;
 use self::write::ClaimedSession;
@@ -57,7 +59,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{self, parse, unfinished};
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::{
-    Extent, Limits, Opened, Publisher, Sink, SinkBatch, SinkShard, Surroundings, Unit,
+    Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Surroundings, Unit,
 };
 
 /// What errors call the target.
@@ -104,6 +106,10 @@ impl SinkSettings for PostgresConfig {
 
     async fn check(&self) -> Vec<Check> {
         check::check(self).await
+    }
+
+    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+        Ok(Arc::new(PostgresReadBack::open(self, of).await?))
     }
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {

@@ -33,6 +33,7 @@ mod table;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tidegate_proto::v1::{Check, ShardSpec};
 use tonic::async_trait;
 
@@ -118,6 +119,10 @@ impl Source for Dynamodb {
         let name = self.config.table.clone();
         let descriptor = table.descriptor.encode();
         Ok(vec![ShardSpec { name, descriptor, ..ShardSpec::default() }])
+    }
+
+    async fn seen_now(&self) -> Result<Bytes> {
+        Ok(self.page_clock.stamp())
     }
 
     async fn anchor(&self, shard: &ShardSpec) -> Result<Anchor> {

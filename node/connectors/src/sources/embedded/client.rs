@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidegate_proto::Key;
 use tidegate_proto::v1::documents_client::DocumentsClient;
 use tidegate_proto::v1::{Check, DescribeRequest, DescribeResponse, ShardSpec, SlotRange};
 use tonic::codegen::http::uri::Scheme;
@@ -15,6 +16,7 @@ use crate::kit::{backoff, clock, parse, tls};
 use crate::sources::config::{SourceConfig, SourceKind, SourceSettings};
 use crate::sources::embedded::chunk::Chunk;
 use crate::sources::embedded::config::EmbeddedConfig;
+use crate::sources::embedded::keys;
 use crate::sources::embedded::stream::Stream;
 use crate::sources::{Anchor, ChangeStream, ChunkReader, Rows, Source, SourceTraits};
 
@@ -123,6 +125,18 @@ impl Source for Embedded {
 
     async fn now_ms(&self) -> Result<Option<i64>> {
         Ok(Some(time_of(&self.describe().await?)))
+    }
+
+    async fn seen_now(&self) -> Result<Bytes> {
+        Ok(Position { store: String::new(), revision: self.describe().await?.revision }.encode())
+    }
+
+    fn owns(&self, shard: &ShardSpec, collection: &str, key: &[u8]) -> bool {
+        let (Ok(slots), Ok(collection)) = (slots_of(shard), Key::string(collection)) else {
+            return false;
+        };
+        let document = Key::from_bytes([collection.as_bytes(), key].concat().into());
+        (slots.from..slots.upto).contains(&keys::slot(&document).into())
     }
 
     fn split(&self, shard: &ShardSpec) -> Result<[ShardSpec; 2]> {

@@ -38,6 +38,7 @@ mod watcher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use prost::Message as _;
 use tidegate_proto::v1::{Check, ShardSpec};
 use tonic::async_trait;
@@ -132,6 +133,11 @@ impl Source for Mongodb {
     async fn now_ms(&self) -> Result<Option<i64>> {
         let ahead_ms = self.connector.client().await?.hello().await?.ahead_ms;
         Ok(Some(clock::now_ms() + ahead_ms))
+    }
+
+    async fn seen_now(&self) -> Result<Bytes> {
+        let time = self.connector.client().await?.hello().await?.time;
+        Ok(Bytes::copy_from_slice(&time.to_be_bytes()))
     }
 
     async fn anchor(&self, shard: &ShardSpec) -> Result<Anchor> {

@@ -69,7 +69,7 @@ impl KeyReader {
 
     /// The server reports the expiry time of a key, and which keys a command changes. Older ones
     /// report only the remaining time, and all keys of a command.
-    fn reports_expiry_time(&self) -> bool {
+    pub(super) fn reports_expiry_time(&self) -> bool {
         self.major >= EXPIRY_TIME_MAJOR_MIN
     }
 

@@ -1,6 +1,6 @@
-//! Reads some keys as rows, without a dump: for trying transforms.
+//! Reads some keys as rows, without a dump: for trying transforms, and for a [scan](super::scan).
 
-use tidegate_proto::v1::Operation;
+use tidegate_proto::v1::{Details, Operation};
 use tidegate_proto::{BatchBuilder, Draft};
 
 use super::config::RedisConfig;
@@ -20,6 +20,10 @@ pub(super) struct Primary {
 }
 
 impl Primary {
+    pub(super) async fn connect(&self) -> Result<KeyReader> {
+        KeyReader::connect(&self.config, self.major, self.is_in_cluster).await
+    }
+
     /// Pushes the rows of `keys`, or if that is `None`, of the first keys that it finds.
     pub(super) async fn look_up(
         &self,
@@ -27,7 +31,7 @@ impl Primary {
         keys: Option<Vec<Vec<u8>>>,
         out: &mut BatchBuilder,
     ) -> Result<()> {
-        let mut reader = KeyReader::connect(&self.config, self.major, self.is_in_cluster).await?;
+        let mut reader = self.connect().await?;
         for db in reader.databases().await? {
             if !collection.is_empty() && collection != document::collection(db) {
                 continue;
@@ -36,7 +40,7 @@ impl Primary {
                 Some(keys) => keys.clone(),
                 None => first_keys(&mut reader, db).await?,
             };
-            push_rows(&mut reader, db, &keys, out).await?;
+            push_rows(&mut reader, db, &keys, BYTES_MAX, out).await?;
         }
         Ok(())
     }
@@ -53,15 +57,17 @@ async fn first_keys(reader: &mut KeyReader, db: u32) -> Result<Vec<Vec<u8>>> {
     Ok(keys)
 }
 
-async fn push_rows(
+/// Stops once `out` has more than `bytes_max`.
+pub(super) async fn push_rows(
     reader: &mut KeyReader,
     db: u32,
     keys: &[Vec<u8>],
+    bytes_max: usize,
     out: &mut BatchBuilder,
 ) -> Result<()> {
     let collection = document::collection(db);
     for keys in keys.chunks(KEYS_PER_READ) {
-        if out.bytes() > BYTES_MAX {
+        if out.bytes() > bytes_max {
             break;
         }
         let found = keys.iter().zip(reader.read(db, keys, Query::Value).await?);
@@ -69,6 +75,9 @@ async fn push_rows(
             let (key, row) = (document::key(key)?, document::encode(&mut entry)?);
             let bare = Draft::bare(Operation::Snapshot, &collection, key.as_bytes());
             out.push(&Draft { document: Some((&row.dictionary, &row.value)), ..bare });
+            if entry.expire_ms.is_some() && !reader.reports_expiry_time() {
+                out.attach(&Details { looked_up: true, ..Details::default() });
+            }
         }
     }
     Ok(())

@@ -11,6 +11,7 @@
 //!   names, read_back  read back what is not computed        -> entries
 //!   keyspace          the current values of keys            -> changes
 //!   document          converts entries to documents
+//!   look_up, scan     read keys beside the stream            -> rows
 //!   stream            combines all of these, with a position
 //!   cluster           merges the streams of all primaries of a cluster
 //! ```
@@ -35,6 +36,7 @@ mod position;
 mod rdb;
 mod read_back;
 mod resp;
+mod scan;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -44,6 +46,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidegate_proto::BatchBuilder;
 use tidegate_proto::v1::{Check, ShardSpec};
 use tonic::async_trait;
@@ -53,6 +56,7 @@ pub use config::RedisConfig;
 use check::Server;
 use cluster::{ClusterContext, ClusterPosition, ClusterStream, KnownNodes};
 use dumps::Dumps;
+use look_up::Primary;
 use position::Position;
 use stream::{RedisStream, StreamContext};
 
@@ -72,6 +76,8 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 const PAGE_WAIT: Duration = Duration::from_millis(500);
 /// Name of the shard of a whole cluster.
 const CLUSTER: &str = "cluster";
+
+type Keys = Vec<Vec<u8>>;
 
 inventory::submit!(SourceKind {
     name: "redis",
@@ -102,6 +108,17 @@ impl Redis {
         config.address()?;
         let (dumps, read_denied) = (Arc::default(), Arc::default());
         Ok(Self { config: config.clone(), dumps, read_denied, known_nodes: KnownNodes::default() })
+    }
+
+    /// Each with those of `keys` that it may have.
+    async fn primaries(&self, keys: Option<Keys>) -> Result<Vec<(Primary, Option<Keys>)>> {
+        let Server { cluster: is_in_cluster, major, .. } = self.describe().await?;
+        let all = match is_in_cluster {
+            true => cluster::primaries(&self.config, &self.known_nodes, keys.as_deref()).await?,
+            false => vec![(self.config.clone(), keys)],
+        };
+        let primary = |(config, keys)| (Primary { config, major, is_in_cluster }, keys);
+        Ok(all.into_iter().map(primary).collect())
     }
 
     /// Describes the first server that answers. Only a cluster may have several.
@@ -172,23 +189,39 @@ impl Source for Redis {
         Ok(Box::new(Part { part, dumps: Arc::clone(&self.dumps) }))
     }
 
+    /// `OFFSET` of a single primary; in a cluster, `NODE=OFFSET` of each, separated by semicolons.
+    async fn seen_now(&self) -> Result<Bytes> {
+        let server = self.describe().await?;
+        if server.cluster {
+            return Ok(cluster::offsets(&self.config, &self.known_nodes).await?.into());
+        }
+        Ok(server.offset.to_string().into())
+    }
+
+    async fn scan_chunks(&self, _: &ShardSpec) -> Result<u32> {
+        Ok(1)
+    }
+
+    async fn scan(
+        &self,
+        _: &ShardSpec,
+        _: &str,
+        _: u32,
+        cursor: &[u8],
+    ) -> Result<Box<dyn ChunkReader>> {
+        Ok(Box::new(scan::Scan::open(self, cursor).await?))
+    }
+
     async fn look_up(
         &self,
         collection: &str,
         keys: &[String],
         out: &mut BatchBuilder,
     ) -> Result<bool> {
-        let server = self.describe().await?;
         let text =
             |key: &String| serde_json::from_str(key).unwrap_or_else(|_| key.clone()).into_bytes();
         let keys = (!keys.is_empty()).then(|| keys.iter().map(text).collect::<Vec<_>>());
-        let primaries = match server.cluster {
-            true => cluster::primaries(&self.config, &self.known_nodes, keys.as_deref()).await?,
-            false => vec![(self.config.clone(), keys)],
-        };
-        for (config, keys) in primaries {
-            let primary =
-                look_up::Primary { config, major: server.major, is_in_cluster: server.cluster };
+        for (primary, keys) in self.primaries(keys).await? {
             primary.look_up(collection, keys, out).await?;
         }
         Ok(true)

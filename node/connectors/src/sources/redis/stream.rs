@@ -354,9 +354,10 @@ impl ChangeStream for RedisStream {
         Ok(Read { position, ..Read::default() })
     }
 
-    /// There are no pages: rows arrive with the stream.
-    fn passed(&self, _seen: &[u8]) -> bool {
-        true
+    fn passed(&self, seen: &[u8]) -> bool {
+        let seen = str::from_utf8(seen).ok().and_then(|it| it.parse::<u64>().ok());
+        let is_there = matches!(&self.position, Position::At(at) if Some(at.bytes) >= seen);
+        is_there && !self.has_queued_changes() && !self.has_queued_keys()
     }
 
     fn mends(&self) -> bool {

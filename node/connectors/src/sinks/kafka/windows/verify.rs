@@ -1,33 +1,18 @@
 //! Reads the records between the offsets of a window, and compares their sequences with its record.
-//! The library checks Kafka's own checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::message::{BorrowedMessage, Headers as _};
-use rdkafka::{Message as _, Offset, TopicPartitionList};
+use rdkafka::message::BorrowedMessage;
 use tidegate_proto::v1::WindowShard;
 
 use super::{Content, Offsets};
-use crate::error::{Error, ErrorKind, Result};
-use crate::sinks::kafka::client::{Client, Events};
+use crate::error::Result;
 use crate::sinks::kafka::config::KafkaConfig;
-use crate::sinks::kafka::errors::explain;
+use crate::sinks::kafka::partitions::{PartitionReader, header, place, sequence_of};
 use crate::sinks::kafka::producer::Producer;
 use crate::sinks::kafka::topics::Topics;
 use crate::sinks::kafka::trace::TraceIds;
 use crate::sinks::{Findings, Manifest, SinkShard};
-
-const CONSUMER: [(&str, &str); 7] = [
-    ("group.id", "tidegate"),
-    ("enable.auto.commit", "false"),
-    ("isolation.level", "read_committed"),
-    ("enable.partition.eof", "true"),
-    ("check.crcs", "true"),
-    ("fetch.wait.max.ms", "10"),
-    ("fetch.queue.backoff.ms", "10"),
-];
 
 /// What was found of one shard.
 struct Seen<'a> {
@@ -39,8 +24,7 @@ struct Seen<'a> {
 }
 
 struct Scan<'a> {
-    config: &'a KafkaConfig,
-    consumer: Client<BaseConsumer<Events>>,
+    reader: PartitionReader,
     shards: BTreeMap<&'a [u8], Seen<'a>>,
     damage: Vec<String>,
 }
@@ -59,8 +43,7 @@ pub(super) fn records(
         (range.name.as_bytes(), Seen { range, traces, found: Vec::new(), later: 0 })
     });
     let mut scan = Scan {
-        config,
-        consumer: Client::new(config, &CONSUMER)?,
+        reader: PartitionReader::new(config, "read_committed")?,
         shards: shards.collect(),
         damage: Vec::new(),
     };
@@ -108,11 +91,8 @@ pub(super) fn records(
 
 impl Scan<'_> {
     fn read(&mut self, topic: &str, partition: i32, Offsets { start, end }: Offsets) -> Result<()> {
-        let place = format!("partition {partition} of {topic}");
-        let (failed, patience) =
-            (|error| explain(&format!("read {place}"), &error), self.config.connect_timeout());
-        let (first, last) =
-            self.consumer.fetch_watermarks(topic, partition, patience).map_err(failed)?;
+        let (place, (first, last)) =
+            (place(topic, partition), self.reader.offsets(topic, partition)?);
         // The first window may begin before what the topic has kept.
         if start > 0 && first > start {
             self.damage.push(format!(
@@ -120,49 +100,28 @@ impl Scan<'_> {
                 first.min(end) - 1
             ));
         }
-        if first >= end.min(last) {
-            return Ok(());
+        if first < last {
+            let damage = self.reader.read(topic, partition, start.max(first)..end, |record| {
+                note(&mut self.shards, record);
+                Ok(())
+            });
+            self.damage.extend(damage?);
         }
-        let mut assigned = TopicPartitionList::new();
-        assigned
-            .add_partition_offset(topic, partition, Offset::Offset(start.max(first)))
-            .map_err(failed)?;
-        self.consumer.assign(&assigned).map_err(failed)?;
-        loop {
-            match self.consumer.poll(patience) {
-                Some(Ok(record)) if record.offset() < end => note(&mut self.shards, &record),
-                Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => return Ok(()),
-                Some(Err(error)) if is_damage(&error) => {
-                    self.damage
-                        .push(format!("{place} has a damaged record between {start} and {end}"));
-                    return Ok(());
-                }
-                Some(Err(error))
-                    if error.rdkafka_error_code()
-                        == Some(RDKafkaErrorCode::GroupAuthorizationFailed) => {}
-                Some(Err(error)) => return Err(failed(error)),
-                None => {
-                    return Err(Error::new(
-                        ErrorKind::Unavailable,
-                        format!("{place} does not answer"),
-                    ));
-                }
-            }
-        }
+        Ok(())
     }
 }
 
 /// Records of other programs and exports do not count.
 fn note(shards: &mut BTreeMap<&[u8], Seen<'_>>, record: &BorrowedMessage<'_>) {
-    let header = |name| record.headers()?.iter().find(|it| it.key == name)?.value;
-    let sequence =
-        header("tidegate.sequence").and_then(|it| str::from_utf8(it).ok()?.parse::<u64>().ok());
+    let sequence = sequence_of(record);
     let Some((seen, sequence)) =
-        header("tidegate.shard").and_then(|it| shards.get_mut(it)).zip(sequence)
+        header(record, "tidegate.shard").and_then(|it| shards.get_mut(it)).zip(sequence)
     else {
         return;
     };
-    if header("tidegate.trace") != Some(&seen.traces.of(sequence)) || sequence <= seen.range.after {
+    if header(record, "tidegate.trace") != Some(&seen.traces.of(sequence))
+        || sequence <= seen.range.after
+    {
         return;
     }
     if sequence > seen.range.upto {
@@ -172,9 +131,4 @@ fn note(shards: &mut BTreeMap<&[u8], Seen<'_>>, record: &BorrowedMessage<'_>) {
     let index = usize::try_from(sequence - seen.range.after).unwrap_or(0);
     seen.found.resize(seen.found.len().max(index / 64 + 1), 0);
     seen.found[index / 64] |= 1 << (index % 64);
-}
-
-fn is_damage(error: &KafkaError) -> bool {
-    use RDKafkaErrorCode::{BadCompression, BadMessage, InvalidMessage};
-    matches!(error.rdkafka_error_code(), Some(BadMessage | BadCompression | InvalidMessage))
 }

@@ -90,6 +90,24 @@ pub(super) async fn primaries(
         .collect())
 }
 
+/// `NODE=OFFSET` of each primary that has slots, separated by semicolons.
+pub(super) async fn offsets(config: &RedisConfig, known_nodes: &KnownNodes) -> Result<String> {
+    let mut offsets = Vec::new();
+    for node in nodes(config, known_nodes).await? {
+        if node.role != Role::Replica && !node.slots.is_empty() {
+            let offset = super::check::describe(&config.at(&node.address)).await?.offset;
+            offsets.push(format!("{}={offset}", node.id));
+        }
+    }
+    Ok(offsets.join(";"))
+}
+
+/// The slots of the node at the end of `wire`; `None` while it imports or exports any.
+pub(super) async fn settled_slots(wire: &mut Wire) -> Result<Option<String>> {
+    let own = gate::ask_nodes(wire).await?.into_iter().find(|node| node.asked);
+    Ok(own.filter(|node| node.moving.is_empty()).map(|node| node.slots.to_string()))
+}
+
 /// The number of keys of all primaries.
 pub(super) async fn count_keys(config: &RedisConfig, known_nodes: &KnownNodes) -> Result<u64> {
     let mut keys = 0;

@@ -291,9 +291,12 @@ impl ChangeStream for ClusterStream {
         }
     }
 
-    /// There are no pages: rows arrive with the stream.
-    fn passed(&self, _seen: &[u8]) -> bool {
-        true
+    fn passed(&self, seen: &[u8]) -> bool {
+        let has_passed = |primary: &str| {
+            let (id, offset) = primary.split_once('=').unwrap_or_default();
+            self.members.iter().any(|it| it.id == id && it.stream.passed(offset.as_bytes()))
+        };
+        !self.mends() && String::from_utf8_lossy(seen).split(';').all(has_passed)
     }
 
     fn mends(&self) -> bool {

@@ -1,0 +1,299 @@
+//! One verification, from its start to its record in the cluster's state.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_connectors::error::{Error, ErrorKind, Result};
+use tidegate_connectors::kit::backoff::Backoff;
+use tidegate_connectors::kit::blocking;
+use tidegate_connectors::sinks::{self, ReadBack, SinkShard};
+use tidegate_connectors::transform::SourceShape;
+use tidegate_proto::v1::{
+    Comparison, Difference, Export, Scope, Shard, ShardIndexes, VerifyEnd, VerifyOrder, command,
+};
+use tidegate_raft_store::State;
+use tokio::time::{Instant, sleep};
+
+use super::look::{Look, look};
+use super::readers::{self, is_passing};
+use super::scan::{Scanned, scan};
+use super::spill::failed;
+use super::{Doing, Duty, SYSTEM, Verifier, repair, report};
+use crate::capture::{Pace, covers};
+use crate::roles::Context;
+use crate::roles::exports::Job;
+use crate::windows::sink_of;
+
+/// The folder of all files but the report.
+pub(super) const WORK: &str = "work";
+/// How long a verification tries again without getting any further.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// How often it starts over, and how often a sink is tried.
+const TRIES_MAX: u32 = 3;
+const DISK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What all steps of a verification share.
+pub(super) struct Run {
+    pub(super) context: Context,
+    pub(super) job: Arc<Job>,
+    pub(super) export: Export,
+    pub(super) order: VerifyOrder,
+    pub(super) scope: Scope,
+    /// By index, as they were at the start.
+    pub(super) shards: Vec<Shard>,
+    pub(super) shape: SourceShape,
+    pub(super) targets: Vec<Target>,
+    pub(super) work: PathBuf,
+    pub(super) doing: Arc<Doing>,
+    /// Limits the rows that are read from the source.
+    pub(super) pace: Pace,
+}
+
+/// A sink that is compared.
+pub(super) struct Target {
+    pub(super) name: String,
+    pub(super) back: Arc<dyn ReadBack>,
+    /// It shows changes only once their window is published.
+    pub(super) withholds: bool,
+}
+
+/// Ends once the result is recorded.
+pub(super) async fn run(verifier: Verifier, duty: Duty) {
+    let (context, Duty { export_id, number, version, .. }) = (&verifier.context, duty);
+    let is_short = async {
+        while !context.spool.is_short() {
+            sleep(DISK_INTERVAL).await;
+        }
+        Error::new(ErrorKind::Config, "the node's disk is nearly full, and capture comes first")
+    };
+    let outcome = tokio::select! {
+        outcome = persist(&verifier, duty) => outcome,
+        error = is_short => Err(error),
+    };
+    let end = outcome.unwrap_or_else(|error| {
+        tracing::warn!(export_id, number, error = %error, "a verification has failed");
+        VerifyEnd { error: error.to_string(), ..VerifyEnd::default() }
+    });
+    let end = VerifyEnd { export_id, number, node: context.control.node().0, version, ..end };
+    let mut backoff = Backoff::default();
+    // A refusal means that this task is about to be dropped.
+    while context.control.propose(command::Kind::VerifyEnd(end.clone())).await.is_err() {
+        sleep(backoff.wait()).await;
+    }
+}
+
+/// Each attempt continues from what the last one has saved.
+async fn persist(verifier: &Verifier, duty: Duty) -> Result<VerifyEnd> {
+    let (mut backoff, mut since, mut starts) = (Backoff::default(), None, 1);
+    let work = verifier.folder(duty.export_id, duty.number).join(WORK);
+    loop {
+        let began = Instant::now();
+        let error = match attempt(verifier, duty, work.clone()).await {
+            Ok(end) => return Ok(end),
+            Err(error) => error,
+        };
+        // An attempt that has lasted so long has saved something.
+        since = since.filter(|_| began.elapsed() < PATIENCE / 5);
+        if error.kind() == ErrorKind::Gone && starts < TRIES_MAX {
+            let work = work.clone();
+            blocking(SYSTEM, move || remove(&work)).await?;
+            starts += 1;
+        } else if !is_passing(&error) || since.get_or_insert(began).elapsed() > PATIENCE {
+            return Err(error);
+        }
+        tracing::info!(export_id = duty.export_id, error = %error, "a verification tries again");
+        verifier.doing(duty.export_id).begin(format!("tries again: {error}"));
+        sleep(backoff.wait()).await;
+    }
+}
+
+async fn attempt(verifier: &Verifier, duty: Duty, work: PathBuf) -> Result<VerifyEnd> {
+    let (run, unopened) = Run::open(verifier, duty.export_id, work).await?;
+    let run = Arc::new(run);
+    let mut end = VerifyEnd::default();
+    let mut looks = Vec::new();
+    if !run.targets.is_empty() {
+        let scanned = scan(&run).await?;
+        (end.through_ms, looks) = (scanned.through_ms, compare(&run, &scanned).await?);
+    }
+    let (mut differences, mut errors) = (Vec::<Difference>::new(), unopened);
+    for (Target { name, .. }, look) in run.targets.iter().zip(looks) {
+        match look {
+            Err(error) => drop(errors.insert(name.clone(), error)),
+            Ok(look) => {
+                let live = (0..).zip(&run.shards).filter(|(_, it)| !it.has_ended());
+                let indexes = live.map(|(at, _)| at).filter(|at| look.is_equal(*at)).collect();
+                let equal = (name.clone(), ShardIndexes { indexes });
+                end.equal.extend(run.order.scope.is_none().then_some(equal));
+                differences.extend(look.differences(name));
+                end.sinks.insert(name.clone(), look.comparison());
+            }
+        }
+    }
+    let failure = |error: Error| Comparison { error: error.to_string(), ..Comparison::default() };
+    end.sinks.extend(errors.into_iter().map(|(name, error)| (name, failure(error))));
+    let folder = verifier.folder(duty.export_id, duty.number);
+    blocking(SYSTEM, move || report::write(&folder, differences)).await.map(|()| end)
+}
+
+/// By target, what has stayed different.
+async fn compare(run: &Arc<Run>, scanned: &Arc<Scanned>) -> Result<Vec<Result<Look>>> {
+    let (upto, mut looks) = (run.catch_up().await?, Vec::new());
+    for target in 0..run.targets.len() {
+        looks.push(patiently(|| look(run, scanned, target, &upto, None)).await?);
+    }
+    // What is different twice is not a commit, a merge of files or a change of owners in progress.
+    look_again(run, scanned, &mut looks, Look::confirm).await?;
+    if run.order.repair {
+        let suspects =
+            looks.iter().enumerate().filter_map(|(at, it)| Some((at, it.as_ref().ok()?)));
+        repair::write(run, scanned, &suspects.collect::<Vec<_>>()).await?;
+        look_again(run, scanned, &mut looks, Look::note_repairs).await?;
+    }
+    Ok(looks)
+}
+
+/// Compares the keys that have differed once more, and has `update` say what follows.
+async fn look_again(
+    run: &Arc<Run>,
+    scanned: &Arc<Scanned>,
+    looks: &mut [Result<Look>],
+    update: fn(&mut Look, Look),
+) -> Result<()> {
+    if !looks.iter().flatten().any(Look::has_suspects) {
+        return Ok(());
+    }
+    let upto = run.catch_up().await?;
+    for (target, outcome) in looks.iter_mut().enumerate() {
+        let Some(first) = outcome.as_mut().ok().filter(|it| it.has_suspects()) else { continue };
+        let only: Arc<HashSet<_>> = Arc::new(first.suspects.keys().copied().collect());
+        match patiently(|| look(run, scanned, target, &upto, Some(Arc::clone(&only)))).await? {
+            Ok(again) => update(first, again),
+            Err(error) => *outcome = Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// The inner error concerns only one sink; with the outer one, the verification must start over.
+async fn patiently<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Result<Result<T>> {
+    let mut tries = 1;
+    loop {
+        match call().await {
+            Err(error) if error.kind() == ErrorKind::Gone => return Err(error),
+            Err(error) if is_passing(&error) && tries < TRIES_MAX => tries += 1,
+            outcome => return Ok(outcome),
+        }
+        sleep(Duration::from_secs(tries.into())).await;
+    }
+}
+
+impl Run {
+    /// Also returns why sinks cannot be compared.
+    async fn open(
+        verifier: &Verifier,
+        export_id: u64,
+        work: PathBuf,
+    ) -> Result<(Self, BTreeMap<String, Error>)> {
+        let (context, doing) = (verifier.context.clone(), verifier.doing(export_id));
+        doing.begin("connects");
+        let (job, folder) = (context.exports.job(export_id).await?, work.clone());
+        job.source.seen_now().await?;
+        blocking(SYSTEM, move || std::fs::create_dir_all(folder).map_err(failed)).await?;
+        doing.begin("waits for the snapshot");
+        let (export, shards) = context.control.until(|state| at_rest(state, export_id)).await?;
+        let order =
+            export.verification.as_ref().and_then(|it| it.order.clone()).unwrap_or_default();
+        let mut run = Self {
+            shape: job.transforms.shape_of(&*job.source).await?,
+            pace: Pace::new(order.rows_per_second.unwrap_or(job.spec.verify.rows_per_second)),
+            scope: order.scope.clone().unwrap_or_default(),
+            targets: Vec::new(),
+            context,
+            job,
+            export,
+            order,
+            shards,
+            work,
+            doing,
+        };
+        let mut errors = BTreeMap::new();
+        for name in run.export.sinks.clone().into_iter().map(|sink| sink.name) {
+            match patiently(|| run.target(&name)).await? {
+                Ok(target) => run.targets.extend(target),
+                Err(error) => drop(errors.insert(name, error)),
+            }
+        }
+        // The others need not wait for a window.
+        run.targets.sort_by_key(|target| target.withholds);
+        Ok((run, errors))
+    }
+
+    /// `None` if it is not to be compared.
+    async fn target(&self, name: &str) -> Result<Option<Target>> {
+        let named = &self.order.sinks;
+        if !named.is_empty() && named.iter().all(|it| it != name) {
+            return Ok(None);
+        }
+        let config = self.job.sink(name)?;
+        if named.is_empty() && !sinks::remembers(&config) {
+            return Ok(None);
+        }
+        let (shard, settings) = (self.shards[0].name().to_owned(), config.settings());
+        let of = SinkShard { shard, ..sink_of(&self.context.control, &self.export, name) };
+        let back = settings.read_back(&of).await?;
+        Ok(Some(Target { name: name.to_owned(), back, withholds: settings.withholds() }))
+    }
+
+    /// By shard, a sequence up to which the log has all that the source has committed by now.
+    pub(super) async fn catch_up(&self) -> Result<Vec<u64>> {
+        self.doing.begin("waits for the snapshot");
+        self.context.control.until(|state| at_rest(state, self.export.id)).await?;
+        self.doing.begin("waits until capture has caught up with the source");
+        readers::ends(&self.context, &self.shards, true).await
+    }
+
+    /// Whether a row with these names in a sink is to be compared.
+    pub(super) fn covers(&self, collection: &str, key: &[u8]) -> bool {
+        covers(&self.scope, collection, key).unwrap_or(false)
+    }
+
+    /// The index of the shard that has the changes of a key with these names in a sink, if that is known.
+    pub(super) fn owner(&self, collection: &str, key: &[u8]) -> Option<u32> {
+        let (source, is_moved) = (&self.job.source, self.job.transforms.moves_rows(&self.shape));
+        let owns = |shard: &Shard| {
+            let spec = shard.spec.as_ref().filter(|_| !shard.has_ended());
+            spec.is_some_and(|spec| is_moved || source.owns(spec, collection, key))
+        };
+        let mut owners = (0..).zip(&self.shards).filter(|(_, it)| owns(it)).map(|(at, _)| at);
+        owners.next().filter(|_| owners.next().is_none())
+    }
+
+    /// Those that sinks may have: with a row now, or with a schema.
+    pub(super) fn collections(&self, scanned: &Scanned) -> BTreeSet<String> {
+        let mut all = scanned.collections.clone();
+        self.context.control.read(|state| {
+            all.extend(state.schemas_of(self.export.id).map(|it| it.collection.clone()));
+        });
+        all.retain(|it| self.scope.collection.is_empty() || *it == self.scope.collection);
+        all
+    }
+}
+
+/// The export and its shards, unless rows are still to come, or a shard is being split.
+fn at_rest(state: &State, export_id: u64) -> Option<(Export, Vec<Shard>)> {
+    let is_busy = |it: &Shard| !it.has_ended() && (it.has_rows_to_come() || it.splitting);
+    let export = state.export(export_id).filter(|it| it.shards > 0)?;
+    let shards = || state.shards_of(export_id);
+    (!shards().any(is_busy)).then(|| (export.clone(), shards().cloned().collect()))
+}
+
+/// Removes a folder, if it exists. Blocks.
+pub(super) fn remove(folder: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}

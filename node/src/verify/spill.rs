@@ -1,0 +1,213 @@
+//! Records in any number, sorted by their ids in little memory: a file of sorted runs, merged when read.
+//!
+//! ```text
+//!   record: length u32 | checksum u32 | protobuf
+//! ```
+//!
+//! A damaged record would look like a row that the source lacks, and be deleted by a repair: hence the
+//! checksum. All calls block.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use tidegate_connectors::error::{Error, ErrorKind, Result};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::entry::Record;
+
+/// The size of a run, and what is read of each at a time.
+const RUN_BYTES: usize = 4 << 20;
+const READ_BYTES: usize = 16 << 10;
+const HEAD_BYTES: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct Spill {
+    file: Arc<File>,
+    /// Where each run ends.
+    ends: Vec<u64>,
+    /// The records of the next run, and where each is in that buffer.
+    buffer: Vec<u8>,
+    index: Vec<(u128, Range<usize>)>,
+}
+
+/// The records of a spill, by their ids; those with the same id in the order in which they were pushed.
+pub(super) struct Sorted<R> {
+    runs: Vec<(BufReader<Part>, R)>,
+    /// The id of each run's next record.
+    next: BinaryHeap<Reverse<(u128, usize)>>,
+    bytes: Vec<u8>,
+}
+
+/// What is left of a run.
+struct Part(Arc<File>, Range<u64>);
+
+impl Spill {
+    /// Continues after the runs with these `ends`, which [`Spill::save`] has returned; none for a new one.
+    pub(super) fn open(path: &Path, ends: Vec<u64>) -> Result<Self> {
+        if ends.is_empty() {
+            // A task that was dropped may still write to the old one.
+            drop(std::fs::remove_file(path));
+        }
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
+        let file = Arc::new(file.map_err(failed)?);
+        Ok(Self { file, ends, buffer: Vec::new(), index: Vec::new() })
+    }
+
+    pub(super) fn push(&mut self, record: &impl Record) -> Result<()> {
+        let start = self.buffer.len();
+        self.buffer.extend([0; HEAD_BYTES]);
+        record.encode_raw(&mut self.buffer);
+        let head = head(&self.buffer[start + HEAD_BYTES..]);
+        self.buffer[start..start + HEAD_BYTES].copy_from_slice(&head);
+        self.index.push((record.id(), start..self.buffer.len()));
+        if self.buffer.len() >= RUN_BYTES { self.end_run() } else { Ok(()) }
+    }
+
+    /// Makes all records durable, and returns what [`Spill::open`] needs to continue here.
+    pub(super) fn save(&mut self) -> Result<Vec<u64>> {
+        self.end_run()?;
+        self.file.sync_data().map_err(failed).map(|()| self.ends.clone())
+    }
+
+    pub(super) fn sorted<R: Record>(&mut self) -> Result<Sorted<R>> {
+        self.end_run()?;
+        let mut sorted = Sorted { runs: Vec::new(), next: BinaryHeap::new(), bytes: Vec::new() };
+        for (start, end) in [&0].into_iter().chain(&self.ends).zip(&self.ends) {
+            let part = Part(Arc::clone(&self.file), *start..*end);
+            sorted.runs.push((BufReader::with_capacity(READ_BYTES, part), R::default()));
+            sorted.refill(sorted.runs.len() - 1)?;
+        }
+        Ok(sorted)
+    }
+
+    fn end_run(&mut self) -> Result<()> {
+        let (buffer, mut index) =
+            (std::mem::take(&mut self.buffer), std::mem::take(&mut self.index));
+        if index.is_empty() {
+            return Ok(());
+        }
+        index.sort_unstable_by_key(|(id, at)| (*id, at.start));
+        let mut run = Vec::with_capacity(buffer.len());
+        index.into_iter().for_each(|(_, at)| run.extend_from_slice(&buffer[at]));
+        let start = self.ends.last().copied().unwrap_or(0);
+        self.file.write_all_at(&run, start).map_err(failed)?;
+        self.ends.push(start + run.len() as u64);
+        Ok(())
+    }
+}
+
+impl<R: Record> Sorted<R> {
+    /// The id of the next record.
+    pub(super) fn peek(&self) -> Option<u128> {
+        self.next.peek().map(|Reverse((id, _))| *id)
+    }
+
+    /// Replaces `records` by those that are next and have this id.
+    pub(super) fn take(&mut self, id: u128, records: &mut Vec<R>) -> Result<()> {
+        records.clear();
+        while self.peek() == Some(id)
+            && let Some(Reverse((_, run))) = self.next.pop()
+        {
+            records.push(std::mem::take(&mut self.runs[run].1));
+            self.refill(run)?;
+        }
+        Ok(())
+    }
+
+    fn refill(&mut self, run: usize) -> Result<()> {
+        let ((reader, record), mut found) = (&mut self.runs[run], [0; HEAD_BYTES]);
+        if reader.fill_buf().map_err(damaged)?.is_empty() {
+            return Ok(());
+        }
+        reader.read_exact(&mut found).map_err(damaged)?;
+        let length = u32::from_le_bytes([found[0], found[1], found[2], found[3]]);
+        self.bytes.clear();
+        reader.take(length.into()).read_to_end(&mut self.bytes).map_err(damaged)?;
+        if head(&self.bytes) != found {
+            return Err(damaged("a checksum is wrong"));
+        }
+        *record = R::decode(&self.bytes[..]).map_err(damaged)?;
+        self.next.push(Reverse((record.id(), run)));
+        Ok(())
+    }
+}
+
+impl Read for Part {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let Self(file, left) = self;
+        let length = out.len().min(usize::try_from(left.end - left.start).unwrap_or(usize::MAX));
+        file.read_exact_at(&mut out[..length], left.start)?;
+        left.start += length as u64;
+        Ok(length)
+    }
+}
+
+fn head(record: &[u8]) -> [u8; HEAD_BYTES] {
+    (xxh3_64(record) << 32 | record.len() as u64).to_le_bytes()
+}
+
+pub(super) fn failed(error: io::Error) -> Error {
+    Error::new(ErrorKind::Config, "use the folder `verify` of the node").because(error)
+}
+
+/// `Gone`, so that the verification starts over.
+fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::new(ErrorKind::Gone, "a file of the verification is damaged").because(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::entry::PageStart;
+    use super::*;
+
+    fn push(spill: &mut Spill, rows: Range<u64>) {
+        for rows in rows {
+            let (number, cursor) = (rows * 7919 % 1000, vec![1; 1000].into());
+            spill.push(&PageStart { number, rows, cursor, ..PageStart::default() }).unwrap();
+        }
+    }
+
+    fn read(spill: &mut Spill) -> Result<Vec<(u64, u64)>> {
+        let (mut sorted, mut same, mut all) = (spill.sorted::<PageStart>()?, vec![], vec![]);
+        while let Some(id) = sorted.peek() {
+            sorted.take(id, &mut same)?;
+            all.extend(same.iter().map(|it| (it.number, it.rows)));
+        }
+        Ok(all)
+    }
+
+    #[test]
+    fn continues_where_it_was_saved_and_sorts_all_runs() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("spill");
+        let mut first = Spill::open(&path, Vec::new()).unwrap();
+        push(&mut first, 0..10_000);
+        let saved = first.save().unwrap();
+        assert_eq!(saved.len(), 3);
+        push(&mut first, 50_000..60_000);
+
+        let mut second = Spill::open(&path, saved).unwrap();
+        push(&mut second, 10_000..12_000);
+        let mut expected: Vec<_> = (0..12_000).map(|rows| (rows * 7919 % 1000, rows)).collect();
+        expected.sort_unstable();
+        assert_eq!(read(&mut second).unwrap(), expected);
+    }
+
+    #[test]
+    fn damage_is_an_error_and_not_fewer_records() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut spill = Spill::open(&folder.path().join("spill"), Vec::new()).unwrap();
+        push(&mut spill, 0..100);
+        spill.save().unwrap();
+        spill.file.write_all_at(&[0], 50_500).unwrap();
+        assert_eq!(read(&mut spill).unwrap_err().kind(), ErrorKind::Gone);
+        spill.file.set_len(0).unwrap();
+        assert_eq!(read(&mut spill).unwrap_err().kind(), ErrorKind::Gone);
+    }
+}

@@ -1,0 +1,247 @@
+//! Damage of every kind in every sink, under load: all is found, none is invented, and only that is written.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use serde_json::{Value, json};
+use tidegate_tests::cluster::{Cluster, machine_lock};
+use tidegate_tests::documents::Documents;
+use tidegate_tests::lake;
+use tokio::time::{Instant, interval};
+
+use super::{assert_equal, found, total, verify};
+use crate::every_sink::{COLLECTION, EXPORT, EverySink, HISTORIES, STATES, TOPIC};
+use crate::stage::run_ok;
+use crate::windows::beside;
+
+/// Keys below this are never written by the load.
+const RESTING: u64 = 100;
+const TICKS_A_SECOND: u32 = 20;
+/// The keys that are damaged. The last three are changed, deleted and inserted without being captured.
+const DELETED: &str = "k11";
+const CHANGED: &str = "k12";
+const DOUBLED: &str = "k13";
+const COLUMNS: &str = "k14";
+const REWRITTEN: &str = "k15";
+const UNSEEN: [(&str, &str); 3] = [("k16", "changed"), ("k17", "extra"), ("unseen", "missing")];
+
+#[expect(clippy::disallowed_methods, reason = "`make reconcile` sets them")]
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).ok().filter(|it| !it.is_empty()).map_or(default, |it| it.parse().unwrap())
+}
+
+fn row(number: u64, version: u64) -> (String, String) {
+    let document = json!({
+        "total": format!("{number}.25").parse::<Value>().unwrap(),
+        "version": version,
+        "customer": { "name": format!("Zoë \"{number}\""), "tags": [number % 7, null] },
+    });
+    (format!("k{number}"), document.to_string())
+}
+
+/// Updates, inserts and deletes, of which a tenth go to a few hot keys.
+async fn load(store: &Documents, (rows, rate): (u64, u64), written: &AtomicU64, stop: &AtomicBool) {
+    let (mut random, mut ticks) =
+        (StdRng::seed_from_u64(28), interval(Duration::from_secs(1) / TICKS_A_SECOND));
+    while !stop.load(Ordering::Relaxed) {
+        ticks.tick().await;
+        let numbers = (0..rate / u64::from(TICKS_A_SECOND)).map(|at| match at % 10 {
+            0 => random.random_range(RESTING..RESTING + 50),
+            _ => random.random_range(RESTING..rows + rows / 10),
+        });
+        let numbers = Vec::from_iter(numbers.collect::<BTreeSet<_>>());
+        let version = written.fetch_add(numbers.len() as u64, Ordering::Relaxed) + 1;
+        let (deletes, puts): (Vec<_>, Vec<_>) =
+            numbers.into_iter().partition(|_| random.random_ratio(1, 10));
+        store.write(COLLECTION, puts.into_iter().map(|it| row(it, version))).await.unwrap();
+        store.delete(COLLECTION, deletes.into_iter().map(|it| row(it, 0).0)).await.unwrap();
+    }
+}
+
+/// Capture is slowed down, falls behind on writes that change nothing, and is then set past all.
+async fn drop_changes(cluster: &Cluster, store: &Documents) {
+    run_ok(cluster, &["export", "rate", EXPORT, "--changes", "1"]);
+    for _ in 0..20 {
+        store.write(COLLECTION, (RESTING..RESTING + 100).map(|it| row(it, 0))).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let [changed, deleted, inserted] = UNSEEN.map(|(key, _)| key.to_owned());
+    store.write(COLLECTION, [(changed, row(16, 1).1), (inserted, row(0, 1).1)]).await.unwrap();
+    store.delete(COLLECTION, [deleted]).await.unwrap();
+    for shard in cluster.shards(EXPORT) {
+        let shard = format!("{EXPORT}/{}", shard["name"].as_str().unwrap());
+        run_ok(cluster, &["--yes", "position", "set", &shard, "now", "--reason", "a test"]);
+    }
+    run_ok(cluster, &["export", "rate", EXPORT, "--reset"]);
+}
+
+fn damage_files(kind: &str, folder: &Path) {
+    let keys =
+        [("deleted", DELETED), ("changed", CHANGED), ("doubled", DOUBLED), ("columns", COLUMNS)];
+    let output = Command::new(lake::python())
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/readers/damage.py"))
+        .args([kind.as_ref(), folder.as_os_str()])
+        .args(keys.map(|(what, key)| format!("{what}={key}")))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn damage_lines(folder: &Path) {
+    let paths = std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
+    for path in paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl")) {
+        let text = std::fs::read_to_string(&path).unwrap();
+        let is_of = |line: &str, key: &str| line.contains(&format!(r#""key":"{key}""#));
+        let edited = text.split_inclusive('\n').map(|line| match () {
+            () if is_of(line, DELETED) => String::new(),
+            () if is_of(line, CHANGED) => line.replace(r#""total":12.25"#, r#""total":12.26"#),
+            () if is_of(line, DOUBLED) => line.repeat(2),
+            () => line.to_owned(),
+        });
+        let edited: String = edited.collect();
+        if edited != text {
+            std::fs::write(path, edited).unwrap();
+        }
+    }
+}
+
+fn damage_topic(sinks: &EverySink) {
+    let producer: BaseProducer = sinks.broker.client().create().unwrap();
+    let value = json!({ "operation": "upsert", "document": { "total": 1 } }).to_string();
+    for (key, value) in [(DELETED, None), (CHANGED, Some(&value)), ("stranger", Some(&value))] {
+        let key = json!(key).to_string();
+        producer.send(BaseRecord { payload: value, ..BaseRecord::to(TOPIC).key(&key) }).unwrap();
+    }
+    producer.flush(Duration::from_secs(30)).unwrap();
+}
+
+/// Returns what is to be found, as `SINK KEY KIND`.
+fn damage(cluster: &Cluster, sinks: &EverySink) -> BTreeSet<String> {
+    let folder = |sink: &str| cluster.folder().join(sink);
+    damage_files("lake", &folder("lake").join(EXPORT).join("data").join(COLLECTION));
+    for sink in ["tables", "history"] {
+        damage_files("delta", &folder(sink).join(EXPORT).join(COLLECTION));
+    }
+    damage_lines(&folder("files"));
+    damage_topic(sinks);
+    for table in [COLLECTION, "log"] {
+        sinks.database.query(&format!(
+            "DELETE FROM {table} WHERE key = '{DELETED}';
+             UPDATE {table} SET document = jsonb_set(document, '{{total}}', '12.26') WHERE key = '{CHANGED}';
+             UPDATE {table} SET total = total + 0.01 WHERE key = '{COLUMNS}'"
+        ));
+    }
+    sinks.database.query(&format!(
+        "DELETE FROM log WHERE key = '{REWRITTEN}' AND tidegate_operation = 'snapshot';
+         INSERT INTO {COLLECTION} (key, document, tidegate_key) VALUES ('x', '{{}}', '\\x507800')"
+    ));
+    let all = [&HISTORIES[..], &STATES].concat();
+    let kinds: [(&str, &str, &[&str]); 7] = [
+        (DELETED, "missing", &all),
+        (CHANGED, "changed", &all),
+        (DOUBLED, "doubled", &["lake", "files", "tables", "history"]),
+        (COLUMNS, "columns", &["tables", "history", "postgres", "log"]),
+        (REWRITTEN, "history", &["log"]),
+        ("stranger", "extra", &["kafka"]),
+        ("x", "extra", &["postgres"]),
+    ];
+    let kinds = kinds.into_iter().chain(UNSEEN.map(|(key, kind)| (key, kind, &all[..])));
+    kinds
+        .flat_map(|(key, kind, sinks)| sinks.iter().map(move |it| format!("{it} {key} {kind}")))
+        .collect()
+}
+
+/// With the state of each: a history can neither take a change back, nor get an old one.
+fn with_states(planted: &BTreeSet<String>, mended: &str) -> BTreeSet<String> {
+    let is_lost = |it: &str| {
+        it.ends_with("history") || (it.ends_with("doubled") && !it.starts_with("tables"))
+    };
+    planted.iter().map(|it| format!("{it} {}", if is_lost(it) { "lost" } else { mended })).collect()
+}
+
+/// Each resting key, with the number of its changes in one of the histories.
+fn changes_at_rest(sinks: &EverySink) -> BTreeSet<String> {
+    let sql = "SELECT key || ' ' || count(*) FROM log WHERE key ~ '^(k..?|unseen)$' GROUP BY key";
+    sinks.database.query(sql).lines().map(str::to_owned).collect()
+}
+
+/// A store with rows, and its export to all sinks, which have them.
+async fn start(rows: u64) -> (Documents, Cluster, EverySink) {
+    let (store, cluster, sinks) =
+        tokio::join!(Documents::start(), Cluster::start(3), EverySink::start());
+    for first in (0..rows).step_by(1000) {
+        store
+            .write(COLLECTION, (first..rows.min(first + 1000)).map(|it| row(it, 0)))
+            .await
+            .unwrap();
+    }
+    let settings =
+        sinks.settings(&cluster).replace("tls = false", "tls = false\ncolumns-inferred = true");
+    let settings = settings.replace("kind = 'jsonl'", "kind = 'jsonl'\nrotate-bytes = 65536");
+    let source = format!("kind = 'embedded'\nendpoint = '{}'\nshards = 2", store.endpoint());
+    cluster.apply(&format!("name = '{EXPORT}'\n[source]\n{source}\n{settings}"));
+    assert_eq!(total(&assert_equal(&cluster, EXPORT), "sink_rows"), 7 * rows);
+    (store, cluster, sinks)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::print_stdout, reason = "it shows what was checked")]
+async fn planted_damage_is_found_and_repaired_under_load() {
+    let _lock = machine_lock().await;
+    let (rows, rate) = (setting("ROWS", 10_000), setting("RATE", 1000));
+    let (store, cluster, sinks) = start(rows).await;
+    store.write(COLLECTION, [row(15, 1)]).await.unwrap();
+    drop_changes(&cluster, &store).await;
+
+    let (stop, written, began) = (AtomicBool::new(false), AtomicU64::new(0), Instant::now());
+    let check = async {
+        let (code, unseen) = verify(&cluster, EXPORT, &[]);
+        assert_eq!((code, total(&unseen, "differences")), (1, 7 * 3), "{unseen:#}");
+        // Other programs may not write beside a sink.
+        run_ok(&cluster, &["export", "pause", EXPORT]);
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let planted = damage(&cluster, &sinks);
+        run_ok(&cluster, &["export", "resume", EXPORT]);
+        let before = changes_at_rest(&sinks);
+
+        let (code, repaired) = verify(&cluster, EXPORT, &["--repair"]);
+        assert_eq!(
+            (code, found(&repaired)),
+            (1, with_states(&planted, "repaired")),
+            "{repaired:#}"
+        );
+        let (code, left) = verify(&cluster, EXPORT, &[]);
+        let mut lost = with_states(&planted, "gone");
+        lost.retain(|it| it.ends_with("lost"));
+        assert_eq!((code, found(&left)), (1, lost), "{left:#}");
+        let again = Vec::from_iter(changes_at_rest(&sinks).difference(&before).cloned());
+        assert_eq!(again, ["k11 1", "k12 2", "k14 2", "k16 2", "k17 2", "unseen 1"]);
+        assert!(total(&left, "moved") > 0);
+        let seconds = |it: &Value| {
+            (it["ended_ms"].as_u64().unwrap() - it["started_ms"].as_u64().unwrap()) / 1000
+        };
+        println!(
+            "{} of {} differences repaired in 7 sinks of {rows} rows, in {} s, under {} writes a second",
+            total(&repaired, "repaired"),
+            planted.len(),
+            seconds(&repaired),
+            written.load(Ordering::Relaxed) / began.elapsed().as_secs(),
+        );
+    };
+    beside(async || load(&store, (rows, rate), &written, &stop).await, check, &stop);
+
+    // By other readers than Tidegate's.
+    let query = format!(
+        "SELECT string_agg(key || '=' || total, ' ' ORDER BY key) FROM {COLLECTION} WHERE key ~ '^(k1.|x|unseen)$'"
+    );
+    let expected = "k10=10.25 k11=11.25 k12=12.25 k13=13.25 k14=14.25 k15=15.25 k16=16.25 k18=18.25 k19=19.25 unseen=0.25";
+    assert_eq!(sinks.database.query(&query).trim(), expected);
+    assert_eq!(verify(&cluster, EXPORT, &["--sink", "tables", "--sink", "postgres"]).0, 0);
+    assert!(sinks.rows(&cluster, "tables") == sinks.rows(&cluster, "postgres"));
+}
