@@ -73,6 +73,12 @@ impl Documents {
         drop(self.server.kill().await);
     }
 
+    /// The id of its process; 0 once that has ended.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.server.id().unwrap_or(0)
+    }
+
     /// The `endpoint` of a `[source]` table.
     #[must_use]
     pub fn endpoint(&self) -> &str {

@@ -243,7 +243,11 @@ impl Run {
         }
         let (shard, settings) = (self.shards[0].name().to_owned(), config.settings());
         let of = SinkShard { shard, ..sink_of(&self.context.control, &self.export, name) };
-        let back = settings.read_back(&of).await?;
+        let schemas: Vec<_> = self.context.control.read(|state| {
+            let all = state.schemas_of(self.export.id);
+            all.map(|schema| self.job.schemas.collection(schema.clone())).collect()
+        });
+        let back = settings.read_back(&of, &schemas).await?;
         Ok(Some(Target { name: name.to_owned(), back, withholds: settings.withholds() }))
     }
 

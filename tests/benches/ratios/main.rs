@@ -29,7 +29,7 @@ use crate::report::Report;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// All rows, in the order in which they run.
-const ROWS: [&str; 20] = [
+const ROWS: [&str; 21] = [
     "SPOOL",
     "P1",
     "P2",
@@ -48,6 +48,7 @@ const ROWS: [&str; 20] = [
     "SCHEMA",
     "WINDOW",
     "TRANSFORM",
+    "VERIFY",
     "TLS",
     "COST",
 ];
@@ -161,6 +162,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
         "SCHEMA" => rows::schema::run(bench).await,
         "WINDOW" => rows::windows::run(bench).await,
         "TRANSFORM" => rows::transforms::run(bench).await,
+        "VERIFY" => rows::verify::run(bench).await,
         "TLS" => rows::tls::run(bench).await,
         "COST" => rows::cost::run(bench).await,
         other => Err(format!("there is no row {other}").into()),

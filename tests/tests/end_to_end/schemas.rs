@@ -1,13 +1,19 @@
 //! Schemas as operators see them, contracts that break, and values with a registered schema.
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rdkafka::{Message as _, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 use tidegate_tests::cluster::{Cluster, cluster_lock};
 use tidegate_tests::documents::Documents;
 use tidegate_tests::kafka::{Kafka, KafkaOptions};
 use tidegate_tests::lake::python;
 use tidegate_tests::ports::free_port;
+
+use crate::verify::{assert_equal, found, verify};
 
 const EXPORT: &str = "shop";
 const REGISTRY: &str =
@@ -169,6 +175,25 @@ fn consumed(broker: &Kafka, registry: &str, format: &str) -> Vec<Value> {
     lines.lines().map(|line| without_place(line.parse().unwrap())).collect()
 }
 
+/// Another producer writes the first value of each topic under a key that has another document.
+async fn old_values_are_found_and_repaired(cluster: &Cluster, store: &Documents, broker: &Kafka) {
+    write(cluster, store, "c", r#"{"n":-1,"total":-1.29}"#).await;
+    assert_equal(cluster, EXPORT);
+    let producer: BaseProducer = broker.client().create().unwrap();
+    for topic in FORMATS.map(|format| format!("{format}.orders")) {
+        let consumer: BaseConsumer = broker.client().set("group.id", "test").create().unwrap();
+        let mut first = TopicPartitionList::new();
+        first.add_partition_offset(&topic, 0, Offset::Beginning).unwrap();
+        consumer.assign(&first).unwrap();
+        let old = consumer.poll(Duration::from_secs(30)).unwrap().unwrap();
+        producer.send(BaseRecord::to(&topic).key("\"c\"").payload(old.payload().unwrap())).unwrap();
+    }
+    producer.flush(Duration::from_secs(30)).unwrap();
+    let (code, answer) = verify(cluster, EXPORT, &["--repair"]);
+    let repaired = FORMATS.map(|sink| format!("{sink} c changed repaired"));
+    assert_eq!((code, found(&answer)), (0, repaired.into()), "{answer:#}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn ordinary_deserializers_read_documents_that_gain_lose_and_change_fields() {
     let _lock = cluster_lock().await;
@@ -202,9 +227,8 @@ async fn ordinary_deserializers_read_documents_that_gain_lose_and_change_fields(
     for (count, json) in (1..).zip(documents) {
         write(&cluster, &store, "a", json).await;
         cluster.until("it is delivered", delivered(count)).await;
+        assert_equal(&cluster, EXPORT);
     }
-    let (code, answer) = crate::verify::verify(&cluster, EXPORT, &[]);
-    assert!(code == 0 && answer["state"] == "partial", "{answer:#}");
     store.delete("orders", ["a".to_owned()]).await.unwrap();
     cluster.until("the delete is delivered", delivered(4)).await;
     for format in FORMATS {
@@ -224,6 +248,7 @@ async fn ordinary_deserializers_read_documents_that_gain_lose_and_change_fields(
         found.iter_mut().filter_map(Value::as_object_mut).for_each(|it| drop(it.remove("_before")));
         assert_eq!(found, wanted, "{format}");
     }
+    old_values_are_found_and_repaired(&cluster, &store, &broker).await;
     cluster.apply(&spec(&store, &contract("boolean")));
     write(&cluster, &store, "b", r#"{"day":true}"#).await;
     cluster

@@ -33,7 +33,7 @@ pub(crate) fn assert_equal(cluster: &Cluster, export: &str) -> Value {
 }
 
 /// Each as `SINK KEY KIND STATE`, with the key as JSON, but without quotes.
-fn found(answer: &Value) -> BTreeSet<String> {
+pub(crate) fn found(answer: &Value) -> BTreeSet<String> {
     let words = |it: &Value| {
         ["sink", "key", "kind", "state"].map(|name| it[name].as_str().unwrap().to_owned())
     };

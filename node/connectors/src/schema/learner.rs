@@ -100,6 +100,12 @@ impl Schemas {
         Self { contract: Arc::new(contract), ..Self::default() }
     }
 
+    /// A schema of the registry, under this export's contract.
+    #[must_use]
+    pub fn collection(&self, schema: Schema) -> Collection {
+        Collection { schema, contract: Arc::clone(&self.contract) }
+    }
+
     /// Learns from captured changes, and names their schemas' versions in them. Waits for the registry
     /// only if they have something new. Dropping the call loses nothing.
     pub async fn learn(&self, out: &mut BatchBuilder) -> Result<()> {

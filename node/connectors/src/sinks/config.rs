@@ -9,6 +9,7 @@ use tonic::async_trait;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
+use crate::schema::Collection;
 use crate::sinks::{Opened, Publisher, ReadBack, SinkShard, Surroundings, Wanted};
 
 inventory::collect!(SinkKind);
@@ -87,8 +88,12 @@ pub trait SinkSettings: Debug + Send + Sync {
     }
 
     /// For comparing the target with its source. `of` names the export's first shard; its epoch means
-    /// nothing.
-    async fn read_back(&self, _of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+    /// nothing. `schemas` are the newest of all collections.
+    async fn read_back(
+        &self,
+        _of: &SinkShard,
+        _schemas: &[Collection],
+    ) -> Result<Arc<dyn ReadBack>> {
         Err(Error::new(ErrorKind::Config, "this sink cannot be read back"))
     }
 

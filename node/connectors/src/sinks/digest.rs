@@ -88,6 +88,11 @@ impl<'a> Members<'a> {
         self.0.iter().rfind(is_named).copied().filter(|it| it.text != b"null")
     }
 
+    /// The name of each field, and its text.
+    pub(super) fn fields(&self) -> impl Iterator<Item = (Option<Cow<'a, str>>, &'a [u8])> {
+        self.0.iter().map(|it| (string(it.name), it.text))
+    }
+
     pub(super) fn string(&self, name: &str) -> Option<Cow<'a, str>> {
         string(self.get(name)?.text)
     }

@@ -174,6 +174,11 @@ impl ColumnSum {
         self.0 = self.0.wrapping_add(xxh3_64_with_seed(value, xxh3_64(name.as_bytes())));
     }
 
+    /// The row whose document is in these columns.
+    pub(super) fn alone(self) -> Content {
+        Content::Row { document: self.0, columns: 0 }
+    }
+
     /// The row with these columns and this document.
     pub(super) fn with(self, json: &[u8]) -> Content {
         Content::Row { document: digest::of(json), columns: self.0 }

@@ -18,4 +18,5 @@ pub(crate) mod size;
 pub(crate) mod spool;
 pub(crate) mod tls;
 pub(crate) mod transforms;
+pub(crate) mod verify;
 pub(crate) mod windows;

@@ -47,6 +47,7 @@ use self::windows::{Content, DeltaPublisher};
 use self::writer::Writer;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{OwnedTask, parse};
+use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::store::{Location, Store};
 use crate::sinks::{
@@ -152,7 +153,7 @@ impl SinkSettings for Delta {
         Ok(Some(tables.collect()))
     }
 
-    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+    async fn read_back(&self, of: &SinkShard, _: &[Collection]) -> Result<Arc<dyn ReadBack>> {
         Ok(Arc::new(
             DeltaReadBack::open(Arc::clone(&self.config), self.store()?, &of.export).await?,
         ))

@@ -27,6 +27,7 @@ use self::read_back::JsonlReadBack;
 use self::windows::JsonlPublisher;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
+use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::line::LineWriter;
 use crate::sinks::{
@@ -123,7 +124,7 @@ impl SinkSettings for JsonlConfig {
         vec![check_result("jsonl", outcome)]
     }
 
-    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+    async fn read_back(&self, of: &SinkShard, _: &[Collection]) -> Result<Arc<dyn ReadBack>> {
         let no_files = || Error::new(ErrorKind::Config, "standard output cannot be read back");
         let folder = self.path.as_ref().ok_or_else(no_files)?.into();
         Ok(Arc::new(JsonlReadBack { folder, of: of.clone(), extended: self.extended_json }))

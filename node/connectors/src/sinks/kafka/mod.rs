@@ -43,6 +43,7 @@ use self::transaction::Transaction;
 use self::windows::KafkaPublisher;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
+use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::{Limits, Opened, Publisher, ReadBack, Sink, SinkShard, Surroundings, Unit};
 
@@ -92,8 +93,8 @@ impl SinkSettings for KafkaConfig {
         checks
     }
 
-    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
-        Ok(Arc::new(KafkaReadBack::new(self, of)?))
+    async fn read_back(&self, of: &SinkShard, schemas: &[Collection]) -> Result<Arc<dyn ReadBack>> {
+        Ok(Arc::new(KafkaReadBack::new(self, of, schemas)?))
     }
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {

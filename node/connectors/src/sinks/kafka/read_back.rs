@@ -19,9 +19,11 @@ use super::partitions::{PartitionReader, header, sequence_of};
 use super::producer::Producer;
 use super::topics::Topics;
 use super::trace::TraceIds;
+use super::typed::TypedValues;
 use super::{SYSTEM, debezium};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::blocking;
+use crate::schema::Collection;
 use crate::sinks::digest::{self, Members};
 use crate::sinks::line::content_of;
 use crate::sinks::read_back::{ColumnSum, row_id};
@@ -34,6 +36,8 @@ pub(super) struct KafkaReadBack {
     config: KafkaConfig,
     /// Its shard is the export's first.
     of: SinkShard,
+    /// `None` without a registry.
+    typed: Option<TypedValues>,
 }
 
 /// What all partitions are read with.
@@ -46,12 +50,20 @@ struct Scan<'a> {
 }
 
 impl KafkaReadBack {
-    pub(super) fn new(config: &KafkaConfig, of: &SinkShard) -> Result<Self> {
+    pub(super) fn new(
+        config: &KafkaConfig,
+        of: &SinkShard,
+        schemas: &[Collection],
+    ) -> Result<Self> {
         if config.value == ValueFormat::Debezium && !config.topic.contains(COLLECTION) {
             let why = "Debezium's keys do not name a collection, so `topic` needs {collection}";
             return Err(Error::new(ErrorKind::Config, why));
         }
-        Ok(Self { config: config.clone(), of: of.clone() })
+        Ok(Self {
+            config: config.clone(),
+            of: of.clone(),
+            typed: TypedValues::new(config, schemas)?,
+        })
     }
 
     fn read_all(&self, reading: &Reading) -> Result<Coverage> {
@@ -134,14 +146,6 @@ impl KafkaReadBack {
             // Another export shares the topic.
             return Ok(());
         }
-        let content = match record.payload() {
-            None => Content::Absent,
-            Some(_) if own.is_some() && self.config.registry.is_some() => {
-                let is_delete = header(record, "tidegate.operation") == Some(b"delete");
-                if is_delete { Content::Absent } else { Content::Unknown }
-            }
-            Some(value) => self.content_of(value).unwrap_or_else(|| ColumnSum::default().with(b"")),
-        };
         // A tombstone has the sequence of its delete.
         let change = own.filter(|_| record.payload().is_some()).map(|((at, _), it)| (*at, it));
         let written = record.key().unwrap_or_default();
@@ -154,6 +158,12 @@ impl KafkaReadBack {
             None => (collection.to_owned(), shown(written), row_id(collection, written)),
         };
         let (collection, key) = (collection.as_str(), key.as_bytes());
+        let content = match (record.payload(), &self.typed) {
+            (None, _) => Some(Content::Absent),
+            (Some(value), Some(typed)) => typed.found(collection, value, own.is_some())?,
+            (Some(value), None) => self.content_of(value),
+        };
+        let content = content.unwrap_or_else(|| ColumnSum::default().with(b""));
         (scan.reading.take)(FoundRow { id, collection, key, content, change, arrival })
     }
 
@@ -188,6 +198,10 @@ impl KafkaReadBack {
 
 #[async_trait]
 impl ReadBack for KafkaReadBack {
+    fn columns(&self) -> String {
+        format!("{:?}", self.typed.as_ref().map(TypedValues::versions))
+    }
+
     fn id(&self, collection: &str, key: &[u8]) -> Result<u128> {
         if self.config.value != ValueFormat::Debezium {
             return Ok(row_id(collection, key));
@@ -199,6 +213,9 @@ impl ReadBack for KafkaReadBack {
     }
 
     fn content(&self, row: &Written<'_>) -> Result<Content> {
+        if let Some(typed) = &self.typed {
+            return typed.expected(row);
+        }
         let json = match self.config.value == ValueFormat::Debezium {
             true => debezium::strict_json(row.document, row.layout)?,
             false => row.json(self.config.extended_json)?,

@@ -56,6 +56,13 @@ impl Registry {
         id.ok_or_else(|| Error::new(ErrorKind::Config, format!("{doing}: the answer has no id")))
     }
 
+    /// The text of the schema with this id.
+    pub(super) async fn schema(&self, id: u32) -> Result<String> {
+        let (path, doing) = (format!("schemas/ids/{id}"), format!("read the schema {id}"));
+        let answer = self.call(Method::GET, &path, String::new(), &doing).await?;
+        Ok(answer["schema"].as_str().unwrap_or_default().to_owned())
+    }
+
     pub(super) async fn check(&self) -> Result<String> {
         let answer =
             self.call(Method::GET, "config", String::new(), "ask the schema registry").await?;

@@ -44,6 +44,7 @@ use self::sweep::Sweeper;
 use self::windows::LakePublisher;
 use crate::error::Result;
 use crate::kit::{clock, compute, parse, unfinished};
+use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::store::{Location, Store};
 use crate::sinks::{Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Unit};
@@ -104,7 +105,7 @@ impl SinkSettings for LakeConfig {
         self.address().answers().await
     }
 
-    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+    async fn read_back(&self, of: &SinkShard, _: &[Collection]) -> Result<Arc<dyn ReadBack>> {
         let store = Store::open(&self.address())?;
         Ok(Arc::new(LakeReadBack { store, of: of.clone(), extended: self.extended_json }))
     }

@@ -57,6 +57,7 @@ use self::windows::PostgresPublisher;
 use self::write::ClaimedSession;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{self, parse, unfinished};
+use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::{
     Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Surroundings, Unit,
@@ -108,7 +109,7 @@ impl SinkSettings for PostgresConfig {
         check::check(self).await
     }
 
-    async fn read_back(&self, of: &SinkShard) -> Result<Arc<dyn ReadBack>> {
+    async fn read_back(&self, of: &SinkShard, _: &[Collection]) -> Result<Arc<dyn ReadBack>> {
         Ok(Arc::new(PostgresReadBack::open(self, of).await?))
     }
 

@@ -3,12 +3,14 @@
 mod avro;
 mod json;
 mod protobuf;
+mod read_back;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};
 
 use tidegate_proto::Documents;
 
+pub(super) use self::read_back::TypedValues;
 use super::client::lock;
 use super::config::{KafkaConfig, ValueFormat};
 use super::registry::Registry;
@@ -110,16 +112,13 @@ impl Subjects {
         if self.covering(collection).is_some() {
             return Ok(());
         }
-        let (name, columns) = (&collection.schema.collection, collection.stable_columns());
-        let (format, fields) = (self.format, fields(&columns));
-        let text = (format.schema)(&fields);
-        let same = lock(&self.known).get(name).filter(|it| it.text == text).map(|it| it.id);
+        let (name, new) = (&collection.schema.collection, Subject::new(self.format, collection));
+        let same = lock(&self.known).get(name).filter(|it| it.text == new.text).map(|it| it.id);
         let id = match same {
             Some(id) => id,
-            None => self.registry.register(topic, format.kind, &text).await?,
+            None => self.registry.register(topic, self.format.kind, &new.text).await?,
         };
-        let (version, projection) = (collection.schema.version(), Projection::new(columns));
-        let subject = Arc::new(Subject { format, version, id, text, fields, projection });
+        let (version, subject) = (new.version, Arc::new(Subject { id, ..new }));
         // Another unit may have registered a later one meanwhile.
         let mut known = lock(&self.known);
         if known.get(name).is_none_or(|it| it.version < version) {
@@ -130,6 +129,14 @@ impl Subjects {
 }
 
 impl Subject {
+    /// Without an id yet.
+    fn new(format: &'static Format, collection: &Collection) -> Self {
+        let columns = collection.stable_columns();
+        let (fields, version) = (fields(&columns), collection.schema.version());
+        let text = (format.schema)(&fields);
+        Self { format, version, id: 0, text, fields, projection: Projection::new(columns) }
+    }
+
     /// Appends a value in Confluent's wire format.
     pub(super) fn write(&self, input: &Input<'_>, out: &mut Vec<u8>) -> Result<()> {
         let Input { shard, batch, documents, index, too_large } = *input;
@@ -152,13 +159,22 @@ impl Subject {
             before.map(Cell::Json),
             (!row.problems.is_empty()).then_some(Cell::Text(&row.problems)),
         ];
+        out.push(0);
+        out.extend_from_slice(&self.id.to_be_bytes());
+        self.write_record(own, &row, out)
+    }
+
+    fn write_record<'a>(
+        &self,
+        own: [Option<Cell<'a>>; OWN.len()],
+        row: &Row<'a>,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
         let mut cells = vec![None; self.fields.len()];
         cells[..OWN.len()].copy_from_slice(&own);
         for (column, cell) in &row.cells {
             cells[OWN.len() + column] = Some(*cell);
         }
-        out.push(0);
-        out.extend_from_slice(&self.id.to_be_bytes());
         (self.format.write)(&self.fields, &cells, out)
     }
 }
