@@ -13,7 +13,8 @@ C ?=
 # Only these rows of `make bench`, and how often to run each.
 ROWS ?=
 ROUNDS ?= 7
-# Commands per second of `make bench-redis`, and keys per type; empty for the defaults.
+# Commands per second of `make bench-redis`, and keys per type; empty for the defaults. RATE also sets
+# the writes of `make reconcile`, and KEYS the size of `make bench ROWS=VERIFY`.
 RATE ?=
 KEYS ?=
 # Random seed, duration and kinds (F5,F9) of `make faults`; empty for the defaults. With a commit in
@@ -70,7 +71,7 @@ package: deps ## Build the Debian package and the tarball in dist/
 	./deploy/package.sh
 
 bench: deps ## Compare with the bare components, into deploy/bench/; ROWS=P3,P5 for some rows
-	ROWS=$(ROWS) ROUNDS=$(ROUNDS) ./deploy/bench.sh ratios
+	ROWS=$(ROWS) ROUNDS=$(ROUNDS) KEYS=$(KEYS) ./deploy/bench.sh ratios
 
 bench-failover: ## Measure failover and moves; KILLS=50 FREEZES=10 MOVES=200, LOAD= changes per second
 	./deploy/bench.sh failover

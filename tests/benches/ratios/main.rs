@@ -62,6 +62,9 @@ struct Flags {
     /// Rounds of each ratio
     #[arg(long, env = "ROUNDS", default_value_t = 7)]
     rounds: usize,
+    /// Keys of the row VERIFY
+    #[arg(long, env = "KEYS", default_value_t = 10_000_000)]
+    keys: u64,
     /// Seconds each row waits for a load below 0.5
     #[arg(long, env = "PATIENCE", default_value_t = 60)]
     patience: u64,
@@ -128,7 +131,7 @@ async fn measure(flags: Flags) -> Outcome<()> {
         }
         bench.start_row(row).await?;
         // A row that fails has no result; the others do.
-        if let Err(error) = run(row, &mut bench).await {
+        if let Err(error) = run(row, &mut bench, flags.keys).await {
             print_error(&format!("{row}: {error}"));
             failed.push(row);
         }
@@ -139,7 +142,7 @@ async fn measure(flags: Flags) -> Outcome<()> {
     Err(format!("no result for {}", failed.join(", ")).into())
 }
 
-async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
+async fn run(row: &str, bench: &mut Bench, keys: u64) -> Outcome<()> {
     match row {
         "SPOOL" => rows::spool::run(bench).await,
         "P1" => rows::redis::catch_up(bench).await,
@@ -162,7 +165,7 @@ async fn run(row: &str, bench: &mut Bench) -> Outcome<()> {
         "SCHEMA" => rows::schema::run(bench).await,
         "WINDOW" => rows::windows::run(bench).await,
         "TRANSFORM" => rows::transforms::run(bench).await,
-        "VERIFY" => rows::verify::run(bench).await,
+        "VERIFY" => rows::verify::run(bench, keys).await,
         "TLS" => rows::tls::run(bench).await,
         "COST" => rows::cost::run(bench).await,
         other => Err(format!("there is no row {other}").into()),

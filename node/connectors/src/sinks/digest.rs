@@ -165,16 +165,15 @@ impl<'a> Scanner<'a> {
         Some((json, digest))
     }
 
-    /// A number, `true`, `false` or `null`.
+    /// A number, `true`, `false` or `null`; in Debezium's documents also `NaN` and `Infinity`.
     fn word(&mut self) -> Option<u64> {
         let is_part = |it: &&u8| it.is_ascii_alphanumeric() || b"+-.".contains(it);
-        let word = self.take(self.0.iter().take_while(is_part).count())?;
-        let is_whole = word.len() < 20 && word.iter().all(u8::is_ascii_digit) && word != b"";
-        if is_whole || matches!(word, b"true" | b"false" | b"null") {
-            return Some(xxh3_64_with_seed(word, WORD));
-        }
-        let number = Decimal::parse(str::from_utf8(word).ok()?)?;
-        Some(xxh3_64_with_seed(number.to_string().as_bytes(), WORD))
+        let word = self.take(self.0.iter().take_while(is_part).count());
+        let word = word.filter(|it| !it.is_empty())?;
+        let is_plain = word.len() < 20 && word.iter().all(u8::is_ascii_digit);
+        let number = str::from_utf8(word).ok().filter(|_| !is_plain).and_then(Decimal::parse);
+        let number = number.map(|it| it.to_string());
+        Some(xxh3_64_with_seed(number.as_ref().map_or(word, String::as_bytes), WORD))
     }
 }
 
@@ -193,6 +192,7 @@ mod tests {
             (r#"{"ä":0}"#, r#"{"\u00e4":-0.0}"#),
             ("[1200,-5,0.5]", "[1.2e3,-5.00,5E-1]"),
             ("1e300", &expanded),
+            ("[NaN,-Infinity]", "[NaN, -Infinity]"),
         ] {
             assert_eq!(of(one.as_bytes()), of(two.as_bytes()), "{one}");
         }

@@ -18,12 +18,11 @@ use crate::node::{Node, Start, channel, delivered};
 
 const GOAL: Goal = Goal {
     id: "VERIFY",
-    what: "verifying a Delta table of 10 million keys to filling it",
+    what: "verifying a Delta table to filling it",
     goal: 0.5,
     better: Better::Higher,
     unit: "keys/s",
 };
-const KEYS: u64 = 10_000_000;
 const KEYS_AT_ONCE: usize = 1000;
 /// A round takes minutes.
 const ROUNDS_MAX: usize = 3;
@@ -31,10 +30,10 @@ const EXPORT: &str = "run";
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
+pub(crate) async fn run(bench: &mut Bench, keys: u64) -> Outcome<()> {
     let store = Documents::start().await;
-    for first in (0..KEYS).step_by(KEYS_AT_ONCE) {
-        store.write("orders", (first..).take(KEYS_AT_ONCE).map(order)).await?;
+    for first in (0..keys).step_by(KEYS_AT_ONCE) {
+        store.write("orders", (first..keys).take(KEYS_AT_ONCE).map(order)).await?;
     }
     let (mut ours, mut theirs, mut note) = (Vec::new(), Vec::new(), String::new());
     for round in 0..bench.rounds.min(ROUNDS_MAX) {
@@ -47,11 +46,11 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
             folder.join("tables")
         ))
         .await?;
-        while delivered(&node.shards(EXPORT).await?, "delta") < KEYS {
+        while delivered(&node.shards(EXPORT).await?, "delta") < keys {
             require(start.elapsed() < TIMEOUT, "all rows arrive")?;
             sleep(POLL_INTERVAL).await;
         }
-        theirs.push(float(KEYS) / start.elapsed().as_secs_f64());
+        theirs.push(float(keys) / start.elapsed().as_secs_f64());
 
         let (start, before) = (Instant::now(), [machine::cpu_seconds(store.pid())?, node.cpu()?]);
         let mut disk = 0;
@@ -59,9 +58,9 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
         let watch = || disk = disk.max(bytes_below(&folder.join("data/verify")).unwrap_or(0));
         let found = verify(&node, watch).await?;
         let seconds = start.elapsed().as_secs_f64();
-        let equal = Comparison { source_rows: KEYS, sink_rows: KEYS, ..Comparison::default() };
+        let equal = Comparison { source_rows: keys, sink_rows: keys, ..Comparison::default() };
         require(found == equal, "all keys are compared, and equal")?;
-        ours.push(float(KEYS) / seconds);
+        ours.push(float(keys) / seconds);
         bench.round(&GOAL, round, ours[round], theirs[round]);
         note = format!(
             "{seconds:.0} s; processor time {:.0} s at the source and {:.0} s at the node; {} MB on its disk",
@@ -72,7 +71,7 @@ pub(crate) async fn run(bench: &mut Bench) -> Outcome<()> {
         node.stop().await?;
         std::fs::remove_dir_all(folder)?;
     }
-    bench.line(&GOAL, &ours, &theirs, &format!("documents of 100 B; the last round: {note}"))
+    bench.line(&GOAL, &ours, &theirs, &format!("{keys} documents of 100 B; the last round: {note}"))
 }
 
 fn order(number: u64) -> (String, String) {
