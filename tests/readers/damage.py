@@ -44,7 +44,7 @@ def delta(folder, wanted):
         for action in actions:
             live.pop(action.get("remove", {}).get("path"), None)
         live |= {action["add"]["path"]: action["add"] for action in actions if "add" in action}
-    query = QueryBuilder().register("t", DeltaTable(folder)).execute("SELECT * FROM t ORDER BY _key")
+    query = QueryBuilder().register("t", DeltaTable(folder)).execute("SELECT * FROM t ORDER BY _key, _sequence")
     table = pyarrow.table(query.read_all())
     plain = {pyarrow.string_view(): pyarrow.string(), pyarrow.binary_view(): pyarrow.binary()}
     table = table.cast(pyarrow.schema([(it.name, plain.get(it.type, it.type)) for it in table.schema]))
