@@ -11,6 +11,7 @@ use tidegate_tests::kafka::{Kafka, KafkaOptions};
 use tidegate_tests::mongodb_server::{Mongodb, NEWEST};
 
 use super::insert;
+use crate::verify::{assert_equal, verify};
 
 const ROWS: u16 = 800;
 /// Names of exports, and whether their records have a schema.
@@ -51,6 +52,9 @@ async fn topics_keys_values_and_tombstones_are_those_of_debezium() {
     // Debezium looks documents up, so they change again only once it has.
     let changes = u64::from(ROWS) + Box::pin(insert_and_update(&server)).await;
     wait_for(changes).await;
+    for (name, _) in EXPORTS {
+        assert_equal(&cluster, name);
+    }
     wait_for(changes + Box::pin(replace_and_delete(&server)).await).await;
 
     for (name, _) in EXPORTS {
@@ -59,7 +63,7 @@ async fn topics_keys_values_and_tombstones_are_those_of_debezium() {
             assert_eq!(json!(ours.remove(&key)).to_string(), json!(values).to_string(), "{key:?}");
         }
         assert_eq!(ours, Records::new());
-        crate::verify::assert_equal(&cluster, name);
+        assert_eq!(verify(&cluster, name, &[]).1["state"], "equal");
     }
 }
 
