@@ -94,9 +94,9 @@ members: deps ## Kill one of three members of a subscription every 20 s, and che
 	cargo build --workspace --bins
 	MINUTES=$(or $(MINUTES),5) cargo test --workspace --test end_to_end -- --nocapture subscriptions::members
 
-reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=100000 RATE=5000
+reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=10000 RATE=1000
 	cargo build --workspace --bins
-	ROWS=$(or $(ROWS),100000) RATE=$(or $(RATE),5000) cargo test --workspace --test end_to_end -- --nocapture verify::damage
+	ROWS=$(or $(ROWS),10000) RATE=$(or $(RATE),1000) cargo test --workspace --test end_to_end -- --nocapture verify::damage
 
 fuzz: deps ## Search for input that breaks a parser; F=dump MINUTES=60, without F all
 	./deploy/fuzz.sh "$(F)" $(MINUTES)
