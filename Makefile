@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/tidegate/target
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows members reconcile fuzz fuzz-redis simulate cluster deps
+.PHONY: help demo test contract engines verify fix bench bench-failover bench-redis package faults kills windows members reconcile restore rewind erasure fuzz fuzz-redis simulate cluster deps
 
 # Only tests whose names contain this.
 F ?=
@@ -14,7 +14,7 @@ C ?=
 ROWS ?=
 ROUNDS ?= 7
 # Commands per second of `make bench-redis`, and keys per type; empty for the defaults. RATE also sets
-# the writes of `make reconcile`, and KEYS the size of `make bench ROWS=VERIFY`.
+# the writes of `make reconcile`, `restore` and `rewind`, and KEYS the size of `make bench ROWS=VERIFY`.
 RATE ?=
 KEYS ?=
 # Random seed, duration and kinds (F5,F9) of `make faults`; empty for the defaults. With a commit in
@@ -97,6 +97,18 @@ members: deps ## Kill one of three members of a subscription every 20 s, and che
 reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=10000 RATE=1000
 	cargo build --workspace --bins
 	ROWS=$(or $(ROWS),10000) RATE=$(or $(RATE),1000) cargo test --workspace --test end_to_end -- --nocapture verify::damage
+
+restore: deps ## Lose all nodes' disks under load, restore a backup, and check every change; RATE=500
+	cargo build --workspace --bins
+	RATE=$(RATE) cargo test --workspace --test end_to_end -- --nocapture restore::all
+
+rewind: deps ## Rewind a table by an hour through kills, then all other sinks; RATE=200
+	cargo build --workspace --bins
+	RATE=$(RATE) cargo test --workspace --test end_to_end -- --nocapture rewind::
+
+erasure: deps ## Erase a person, then search every file of nodes and sinks
+	cargo build --workspace --bins
+	cargo test --workspace --test end_to_end -- --nocapture erasure::
 
 fuzz: deps ## Search for input that breaks a parser; F=dump MINUTES=60, without F all
 	./deploy/fuzz.sh "$(F)" $(MINUTES)

@@ -35,6 +35,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".tidegate.v1.Details.letter")
         .boxed(".tidegate.v1.Progress.cut")
         .boxed(".tidegate.v1.Progress.tally")
+        .boxed(".tidegate.v1.Progress.rewind")
+        .boxed(".tidegate.v1.ExportRestore.rows")
+        .boxed(".tidegate.v1.RewindStart.rewind")
         .codec_path("crate::wire::ReservingCodec")
         .type_attribute(".tidegate.v1.ShardId", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)?;

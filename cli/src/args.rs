@@ -8,9 +8,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    access, apply, audit, cert, cluster, context, dlq, docs, doctor, export, feed, gap, node,
-    position, schema, shard, sink, snapshot, status, subscription, token, transform, verify,
-    window,
+    access, apply, audit, cert, checkpoint, cluster, context, dlq, docs, doctor, erase, export,
+    feed, gap, node, position, schema, shard, sink, snapshot, status, subscription, token, trace,
+    transform, verify, window,
 };
 use crate::connect::Endpoints;
 use crate::contexts::{self, Context, Contexts};
@@ -241,6 +241,15 @@ pub(crate) enum Command {
     /// Compare the sinks of an export with its source, and repair them
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::VerifyArgs),
+    /// Show where the rows of a key came from, and where they went
+    #[command(after_help = trace::EXAMPLE)]
+    Trace(trace::TraceArgs),
+    /// Remove all changes of deleted keys from spools, dead letters and sinks
+    #[command(after_help = erase::EXAMPLE)]
+    Erase(erase::EraseArgs),
+    /// Checkpoints: how far each shard and sink is, and backups of that
+    #[command(subcommand)]
+    Checkpoint(checkpoint::CheckpointCommand),
     /// Sinks: where an export's changes are delivered
     #[command(subcommand)]
     Sink(sink::SinkCommand),

@@ -12,6 +12,7 @@ mod connect;
 mod contexts;
 mod credentials;
 mod failure;
+mod files;
 mod gaps;
 mod handshake;
 mod hex;

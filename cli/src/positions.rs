@@ -13,6 +13,16 @@ pub(crate) fn text(position: &[u8]) -> String {
     }
 }
 
+/// What [`text`] has returned, for a table: the middle of a long one is left out.
+pub(crate) fn short(text: &str) -> String {
+    const END_BYTES: usize = 20;
+    match text.len().checked_sub(END_BYTES).filter(|tail| *tail > END_BYTES + 1) {
+        Some(tail) => format!("{}…{}", &text[..END_BYTES], &text[tail..]),
+        None if text.is_empty() => "-".to_owned(),
+        None => text.to_owned(),
+    }
+}
+
 /// Parses what [`text`] writes. Never returns an empty position.
 pub(crate) fn parse(text: &str) -> Result<Vec<u8>, String> {
     if text.is_empty() {

@@ -59,7 +59,11 @@ fn update_export(state: &State, export: &Export) {
             telemetry::verified(&export.name, &sink.name, through_ms, unrepaired);
         }
     }
-    let failed = state.shards_of(export.id).filter(|shard| shard.needs_operator()).count();
+    let is_failed = |shard: &&Shard| {
+        !shard.failure.is_empty()
+            || shard.sink_failures.keys().any(|it| !export.shadows.contains_key(it))
+    };
+    let failed = state.shards_of(export.id).filter(is_failed).count();
     let open = state.gaps().filter(|gap| {
         gap.repair.is_empty() && gap.shard.is_some_and(|shard| shard.export_id == export.id)
     });

@@ -14,9 +14,11 @@ pub mod dev;
 #[cfg(feature = "embedded")]
 pub mod documents;
 mod gauges;
+mod keys;
 pub mod log;
 pub mod node;
 mod old_paths;
+mod restore;
 pub mod roles;
 mod secret;
 pub mod server;

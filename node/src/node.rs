@@ -11,11 +11,14 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::memory::Memory;
 use tidegate_proto::v1::admin_server::AdminServer;
+use tidegate_proto::v1::backups_server::BackupsServer;
 use tidegate_proto::v1::catalog_server::CatalogServer;
 use tidegate_proto::v1::dead_letters_server::DeadLettersServer;
 use tidegate_proto::v1::exchange_server::Exchange as _;
 use tidegate_proto::v1::feed_server::{Feed as _, FeedServer};
+use tidegate_proto::v1::keys_server::KeysServer;
 use tidegate_proto::v1::raft_server::RaftServer;
+use tidegate_proto::v1::rewinds_server::RewindsServer;
 use tidegate_proto::v1::subscriptions_server::SubscriptionsServer;
 use tidegate_proto::v1::transforms_server::TransformsServer;
 use tidegate_proto::v1::verifications_server::VerificationsServer;
@@ -27,9 +30,12 @@ use tonic::service::Routes;
 
 use crate::access::{self, Access};
 use crate::api::admin::{self, AdminService};
+use crate::api::backups::BackupsService;
 use crate::api::catalog::CatalogService;
 use crate::api::feed::FeedService;
+use crate::api::keys::KeysService;
 use crate::api::letters::LettersService;
+use crate::api::rewinds::RewindsService;
 use crate::api::subscriptions::SubscriptionsService;
 use crate::api::transforms::TransformsService;
 use crate::api::verifications::VerificationsService;
@@ -40,6 +46,7 @@ use crate::cluster::{Boot, Control, RaftService};
 use crate::config::{ExportSpec, Limits, NodeConfig, RetentionConfig};
 use crate::delivery;
 use crate::gauges;
+use crate::keys;
 use crate::log::checkpoint::{Checkpointer, HEADROOM_MIN, headroom};
 use crate::log::exchange::{Exchange, ExchangeService};
 use crate::log::spool::{self, Keep, Spool, SpoolOptions};
@@ -196,6 +203,7 @@ async fn services(
     let admin = AdminService::new(control.clone(), config.data.clone(), Arc::clone(spool));
     let admin = admin.with_access(access.clone());
     let verifications = VerificationsServer::new(VerificationsService(verifier.clone()));
+    let backups = BackupsServer::new(BackupsService(control.clone()));
     let fetch = move |request| async move { batches.fetch(request).await };
     let subscribe = move |request| async move { feed.subscribe(request).await };
     let routes = extra
@@ -212,6 +220,9 @@ async fn services(
         .add_service(SubscriptionsServer::new(SubscriptionsService(context.clone())))
         .add_service(TransformsServer::new(TransformsService))
         .add_service(verifications.max_decoding_message_size(bytes))
+        .add_service(backups.max_decoding_message_size(bytes))
+        .add_service(RewindsServer::new(RewindsService(context.clone())))
+        .add_service(KeysServer::new(KeysService(context.clone())))
         .add_service(health_service.max_decoding_message_size(HEALTH_BYTES_MAX))
 }
 
@@ -229,6 +240,8 @@ fn spawn_loops(tasks: &Tasks, verifier: &Verifier, data: &Path) {
     tasks.spawn("set aside", delivery::run_set_aside(context.clone()));
     tasks.spawn("windows", windows::run(context.clone()));
     tasks.spawn("verifications", verifier.clone().run());
+    tasks.spawn("erasers", keys::run_erasers(context.clone()));
+    tasks.spawn("erased files", keys::run_files(verifier.clone()));
     let (spool, cluster) = (Arc::clone(&context.spool), control.clone());
     let mut retentions = Retentions::new();
     let disk = Arc::clone(&spool);

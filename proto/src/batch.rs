@@ -81,6 +81,8 @@ pub struct BatchBuilder {
     committed_ms: i64,
     /// See `ChangeBatch::transform`.
     transform: String,
+    /// See `ChangeBatch::lane`.
+    lane: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -195,6 +197,7 @@ impl BatchBuilder {
         for (sequence, entry) in (first.0..).zip(&self.entries) {
             counter.add(sequence, self.view(entry), entry.committed_ms, entry.looked_up);
         }
+        counter.add_lane(&self.lane, self.len());
     }
 
     /// Names a version of each collection's schema; 0 for none. Call it after the last document.
@@ -205,6 +208,11 @@ impl BatchBuilder {
     /// Names the version of the transforms that the changes have passed.
     pub fn name_transform(&mut self, version: &str) {
         version.clone_into(&mut self.transform);
+    }
+
+    /// Names the only sinks that get these rows; none for all.
+    pub fn name_lane(&mut self, sinks: &[String]) {
+        sinks.clone_into(&mut self.lane);
     }
 
     /// The changes as they were pushed, each with its encoded [`Details`]; those are empty if it has none.
@@ -241,6 +249,7 @@ impl BatchBuilder {
         self.collections.clear();
         self.schemas.clear();
         self.transform.clear();
+        self.lane.clear();
         self.dictionaries.clear();
         self.known.clear();
         self.recent = 0;
@@ -262,6 +271,7 @@ impl BatchBuilder {
             schemas: self.schemas.clone(),
             transform: self.transform.clone(),
             letters: false,
+            lane: self.lane.clone(),
         };
         let mut payload = Vec::with_capacity(head.encoded_len() + self.bytes());
         let has_letters = self.entries.first().is_some_and(|it| it.operation == Operation::Letter);

@@ -30,6 +30,12 @@ impl ChangeBatch {
         version.filter(|version| *version != 0 && !change.document.is_empty())
     }
 
+    /// False if its rows are only for other sinks.
+    #[must_use]
+    pub fn is_for(&self, sink: &str) -> bool {
+        self.lane.is_empty() || self.lane.iter().any(|it| it == sink)
+    }
+
     /// Appends `change` of this batch to `out`.
     ///
     /// # Errors

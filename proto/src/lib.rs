@@ -5,16 +5,20 @@
 //! unchanged. A subscriber stores its position as a [`Token`].
 
 pub mod audit; // the chain of the audit trail
+mod backup; // the file with a backup of checkpoints
 mod batch; // encoding of batches
 mod changes; // collections, dictionaries and documents of a decoded batch
 mod decimal; // exact numbers
 pub mod document; // typed values as Variant
 mod draft; // a change before it is in a batch
+mod erasure; // which changes an erasure concerns
+mod export; // methods of `Export`
 mod frame; // one encoded batch
 pub mod hex; // bytes as text
 mod ids; // ids, epochs, sequences
 mod key; // keys whose bytes sort like the keys
 mod progress; // adding up progress
+mod rewind; // how far a rewind is
 pub mod schema; // adding to a schema
 mod shard; // methods of `Shard`
 mod token; // positions in a feed
@@ -27,6 +31,7 @@ pub use changes::Documents;
 pub use decimal::{DIGITS_MAX, Decimal};
 pub use document::{DocumentError, Value, content_hash};
 pub use draft::Draft;
+pub use export::is_sampled;
 pub use frame::{Codec, Frame, FrameError, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 pub use ids::{Epoch, NodeId, Sequence};
 pub use key::{KEY_BYTES_MAX, Key, KeyError, KeyPart};

@@ -9,8 +9,8 @@ const MARKED_MAX: usize = 32;
 
 /// Adds `delta`, in which only what has changed is set, to `total`.
 ///
-/// - The stream position, the state of the snapshot, each chunk, the last cut, the tally and the
-///   version of transforms are replaced if the delta has them. An ended stream stays ended.
+/// - The stream position, the state of the snapshot, each chunk, the last cut, the tally, the rewind and
+///   the version of transforms are replaced if the delta has them. An ended stream stays ended.
 /// - A snapshot that is over has no chunks. A higher round drops the chunks of the previous
 ///   one.
 /// - Of the positions that an operator set, the latest is kept; of the gaps whose marks are
@@ -48,6 +48,9 @@ pub fn absorb(total: &mut Progress, delta: &Progress) {
     }
     if delta.tally.is_some() {
         total.tally.clone_from(&delta.tally);
+    }
+    if delta.rewind.is_some() {
+        total.rewind.clone_from(&delta.rewind);
     }
     if !delta.transform.is_empty() {
         total.transform.clone_from(&delta.transform);

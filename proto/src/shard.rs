@@ -20,6 +20,31 @@ impl Shard {
         begun && self.anew == self.epoch && !reported && counts
     }
 
+    /// After a restore: the sink has more of the source than the log has yet.
+    #[must_use]
+    pub fn is_ahead(&self, sink: &str) -> bool {
+        self.ahead.iter().flat_map(|it| &it.sinks).any(|it| it == sink)
+    }
+
+    /// The only sinks that get the rows of the current round; none if all do.
+    #[must_use]
+    pub fn lane_sinks(&self) -> Vec<String> {
+        let filled = self.joined.iter().filter(|(_, it)| self.lane && it.round == self.round);
+        filled.map(|(sink, _)| sink.clone()).collect()
+    }
+
+    /// The last sequence that is recorded as captured; 0 for none.
+    #[must_use]
+    pub fn last_captured(&self) -> u64 {
+        self.captured.as_ref().map_or(0, |at| at.sequence)
+    }
+
+    /// The last sequence that is recorded as delivered to this sink; 0 for none.
+    #[must_use]
+    pub fn last_delivered(&self, sink: &str) -> u64 {
+        self.delivered.get(sink).map_or(0, |at| at.sequence)
+    }
+
     /// It is captured to its end, and will have no more changes.
     #[must_use]
     pub fn has_ended(&self) -> bool {

@@ -48,7 +48,13 @@ impl Counter {
             let looked_up = change.details.as_ref().is_some_and(|it| it.looked_up);
             self.add(sequence, pending, change.committed_ms, looked_up);
         }
+        self.add_lane(&batch.lane, batch.changes.len());
         Ok(())
+    }
+
+    /// Call this for each batch, with the number of its changes.
+    pub(crate) fn add_lane(&mut self, lane: &[String], changes: usize) {
+        self.counts.lane_rows += if lane.is_empty() { 0 } else { changes as u64 };
     }
 
     pub(crate) fn add(&mut self, sequence: u64, change: Pending<'_>, ms: i64, looked_up: bool) {
@@ -120,6 +126,7 @@ impl Counts {
             rows: each(self.rows, other.rows),
             gaps: each(self.gaps, other.gaps),
             letters: each(self.letters, other.letters),
+            lane_rows: each(self.lane_rows, other.lane_rows),
             late: each(self.late, other.late),
             looked_up: each(self.looked_up, other.looked_up),
             hash: format!("{sum:032x}"),

@@ -65,6 +65,8 @@ pub(crate) enum Row {
     /// One per durable subscription, rewritten with each acknowledgement.
     /// Key: tag, export u64, id u64. Value: `Subscription`.
     Subscription(u64, u64),
+    /// One per erasure, deleted with its export. Key: tag, export u64, number u64. Value: `Erasure`.
+    Erasure(u64, u64),
 }
 
 const FORMAT: u8 = 0x00;
@@ -85,6 +87,7 @@ const SCHEMA: u8 = 0x27;
 const WINDOW: u8 = 0x28;
 const LETTER: u8 = 0x29;
 const SUBSCRIPTION: u8 = 0x2a;
+const ERASURE: u8 = 0x2b;
 
 /// The end of the log entries, exclusive.
 pub(crate) const LOG_END: [u8; 1] = [LOG + 1];
@@ -116,6 +119,9 @@ impl Key {
             }
             Self::Row(Row::Subscription(export, id)) => {
                 join(SUBSCRIPTION, &[&export.to_be_bytes(), &id.to_be_bytes()])
+            }
+            Self::Row(Row::Erasure(export, number)) => {
+                join(ERASURE, &[&export.to_be_bytes(), &number.to_be_bytes()])
             }
             Self::Row(Row::Grant(id)) => join(GRANT, &[&id.to_be_bytes()]),
             Self::Row(Row::Audit(number)) => join(AUDIT, &[&number.to_be_bytes()]),
@@ -150,11 +156,12 @@ impl Key {
                 let (head, tail) = rest.split_at_checked(SHARD_BYTES)?;
                 return Some(Self::Row(row(shard(head)?, number(tail)?)));
             }
-            SCHEMA | WINDOW | SUBSCRIPTION => {
+            SCHEMA | WINDOW | SUBSCRIPTION | ERASURE => {
                 let (export, tail) = rest.split_at_checked(8)?;
                 let row = match tag {
                     SCHEMA => Row::Schema,
                     WINDOW => Row::Window,
+                    ERASURE => Row::Erasure,
                     _ => Row::Subscription,
                 };
                 return Some(Self::Row(row(number(export)?, number(tail)?)));
@@ -187,6 +194,7 @@ impl fmt::Display for Key {
             Self::Row(Row::Subscription(export, id)) => {
                 write!(f, "subscription {id} of export {export}")
             }
+            Self::Row(Row::Erasure(id, number)) => write!(f, "erasure {number} of export {id}"),
             Self::Row(Row::Grant(id)) => write!(f, "grant {id}"),
             Self::Row(Row::Audit(number)) => write!(f, "entry {number} of the audit trail"),
             Self::Row(Row::Schema(id, number)) => write!(f, "schema {number} of export {id}"),

@@ -10,7 +10,7 @@ import sys
 import pyarrow
 from deltalake import DeltaTable, QueryBuilder
 
-ROWS = "SELECT _key, _document FROM t ORDER BY _shard, _sequence"
+ROWS = "SELECT _key, _document FROM t WHERE _operation <> 'erased' ORDER BY _shard, _sequence"
 
 if __name__ == "__main__":
     rows = pyarrow.table(QueryBuilder().register("t", DeltaTable(sys.argv[1])).execute(ROWS).read_all())

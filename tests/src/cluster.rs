@@ -59,6 +59,12 @@ struct Node {
     process: Option<Child>,
 }
 
+impl Drop for Node {
+    fn drop(&mut self) {
+        crate::faketime::clean(self.process.as_ref().and_then(Child::id));
+    }
+}
+
 /// How a node proves who it is.
 #[derive(Debug, Default)]
 struct Identity {
@@ -274,6 +280,7 @@ impl Cluster {
     ///
     /// If it is not running.
     pub async fn kill(&mut self, number: usize) {
+        crate::faketime::clean(self.pid(number));
         let mut process = self.nodes[number].process.take().expect("the node is running");
         process.kill().await.expect("the node can be killed");
     }

@@ -4,6 +4,7 @@
 pub mod bench_page;
 pub mod bson_samples;
 pub mod certificates;
+pub mod clock;
 pub mod cluster;
 pub mod damage;
 pub mod debezium;

@@ -41,6 +41,7 @@ const RANKS: [(&str, &[&[&str]]); 2] = [
             &["copies"],
             &["capture", "delivery", "windows"],
             &["supervisor", "verify", "gauges"],
+            &["keys", "restore"],
             &["api", "simulation"],
             &["server"],
             &["documents"],

@@ -203,7 +203,7 @@ fn table(plan: &PlanView) -> String {
     format!("{head}\n\n{steps}\n\n{}\n", doctor::table(&plan.checks))
 }
 
-fn read(path: &Path) -> Result<String> {
+pub(super) fn read(path: &Path) -> Result<String> {
     let fail = |why: String| Failure::usage(format!("export file {}: {why}", path.display()));
     let bytes = if path == Path::new("-") {
         let mut bytes = Vec::new();

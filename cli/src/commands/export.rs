@@ -6,7 +6,7 @@ use tidegate_proto::v1::{ExportState, Rate};
 
 use crate::args::Common;
 use crate::cluster::Cluster;
-use crate::commands::shard;
+use crate::commands::{rewind, shard};
 use crate::failure::Result;
 use crate::human;
 use crate::output::{self, Format};
@@ -67,6 +67,9 @@ before they are read.")]
         #[arg(long, conflicts_with_all = ["changes", "rows"])]
         reset: bool,
     },
+    /// Deliver changes again from the spool, while the export goes on
+    #[command(after_help = rewind::EXAMPLE)]
+    Rewind(rewind::RewindArgs),
     /// Delete an export, its spool and its checkpoints; data at sinks stays
     #[command(after_help = "Example:\n  tidegate export delete orders --yes")]
     Delete {
@@ -116,6 +119,7 @@ pub(crate) async fn run(
             output::show(format, &document, |it| table(&it.exports, time::now_ms()))
         }
         ExportCommand::Show { export } => show(cluster, &export, format).await,
+        ExportCommand::Rewind(args) => rewind::run(args, common.nodes()?, format).await,
         ExportCommand::Pause { export } => {
             cluster.set_export_state(&export, ExportState::Paused).await?;
             done(export, "paused", format)

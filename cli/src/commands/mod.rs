@@ -4,11 +4,13 @@ pub(crate) mod access;
 pub(crate) mod apply;
 pub(crate) mod audit;
 pub(crate) mod cert;
+pub(crate) mod checkpoint;
 pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod dlq;
 pub(crate) mod docs;
 pub(crate) mod doctor;
+pub(crate) mod erase;
 pub(crate) mod export;
 pub(crate) mod feed;
 pub(crate) mod gap;
@@ -16,6 +18,7 @@ mod invite;
 pub(crate) mod node;
 pub(crate) mod position;
 pub(crate) mod rebalance;
+mod rewind;
 pub(crate) mod schema;
 pub(crate) mod shard;
 pub(crate) mod sink;
@@ -24,6 +27,7 @@ pub(crate) mod status;
 mod steps;
 pub(crate) mod subscription;
 pub(crate) mod token;
+pub(crate) mod trace;
 pub(crate) mod transform;
 pub(crate) mod verify;
 pub(crate) mod window;
@@ -60,7 +64,10 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         Command::Schema(command) => schema::run(command, cluster()?, common.output).await,
         Command::Window(command) => window::run(command, common.nodes()?, common.output).await,
         Command::Verify(args) => verify::run(args, common.nodes()?, common.output).await,
-        Command::Sink(command) => sink::run(command, cluster()?, common.output).await,
+        Command::Sink(command) => sink::run(command, &common).await,
+        Command::Trace(args) => trace::run(args, common.nodes()?, common.output).await,
+        Command::Erase(args) => erase::run(args, &common).await,
+        Command::Checkpoint(command) => checkpoint::run(command, &common).await,
         Command::Feed(command) => feed::run(command, &common).await,
         Command::Transform(command) => {
             transform::run(command, common.nodes()?, common.output).await

@@ -119,7 +119,12 @@ pub(crate) async fn run(command: ShardCommand, mut cluster: Cluster, format: For
             move_shard(&mut cluster, request, format).await?.show(format)
         }
         ShardCommand::Split { shard } => {
-            split_shard(&mut cluster, shard, format).await?.show(format)
+            split_shard(&mut cluster, shard, format).await?.show(format)?;
+            output::progress(
+                "earlier backups of this export are of no use now; run `tidegate checkpoint backup`",
+                format,
+            );
+            Ok(())
         }
         ShardCommand::Rebalance { dry_run } => rebalance::run(&mut cluster, dry_run, format).await,
     }

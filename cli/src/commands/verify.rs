@@ -22,6 +22,9 @@ use crate::{human, time};
 const POLL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The arguments of a new verification.
+const ORDER: [&str; 5] = ["sinks", "collection", "keys", "repair", "rows_per_second"];
+
 pub(crate) const EXAMPLE: &str = "Examples:
   tidegate verify orders                               # all sinks, all keys
   tidegate verify orders --sink postgres --repair
@@ -39,10 +42,10 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     order: OrderArgs,
     /// Start none: follow the one that runs, or show the last
-    #[arg(long, conflicts_with_all = ["OrderArgs", "cancel"])]
+    #[arg(long, conflicts_with_all = ORDER, conflicts_with = "cancel")]
     show: bool,
     /// End the one that runs
-    #[arg(long, conflicts_with = "OrderArgs")]
+    #[arg(long, conflicts_with_all = ORDER)]
     cancel: bool,
     #[command(flatten)]
     shown: ShownArgs,
@@ -53,12 +56,8 @@ struct OrderArgs {
     /// Only this sink; may be repeated
     #[arg(long = "sink", value_name = "SINK")]
     sinks: Vec<String>,
-    /// Only this collection, as sinks name it
-    #[arg(long)]
-    collection: Option<String>,
-    /// Only rows whose key starts with this; of a key with several parts, the first part
-    #[arg(long, value_name = "PREFIX")]
-    keys: Option<String>,
+    #[command(flatten)]
+    scope: ScopeArgs,
     /// Write the rows that differ again, and delete those that the source does not have
     #[arg(long)]
     repair: bool,
@@ -68,7 +67,17 @@ struct OrderArgs {
 }
 
 #[derive(Debug, Args)]
-struct ShownArgs {
+pub(super) struct ScopeArgs {
+    /// Only this collection, as sinks name it
+    #[arg(long)]
+    collection: Option<String>,
+    /// Only rows whose key starts with this; of a key with several parts, the first part
+    #[arg(long, value_name = "PREFIX")]
+    keys: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ShownArgs {
     /// Do not wait for its end
     #[arg(long)]
     no_wait: bool,
@@ -122,13 +131,15 @@ struct DifferenceView {
     state: &'static str,
 }
 
+impl From<ScopeArgs> for Scope {
+    fn from(ScopeArgs { collection, keys }: ScopeArgs) -> Self {
+        Self { collection: collection.unwrap_or_default(), key_prefix: keys.unwrap_or_default() }
+    }
+}
+
 impl From<OrderArgs> for VerifyOrder {
-    fn from(OrderArgs { sinks, collection, keys, repair, rows_per_second }: OrderArgs) -> Self {
-        let scope = Scope {
-            collection: collection.unwrap_or_default(),
-            key_prefix: keys.unwrap_or_default(),
-        };
-        Self { sinks, scope: Some(scope), repair, rows_per_second }
+    fn from(OrderArgs { sinks, scope, repair, rows_per_second }: OrderArgs) -> Self {
+        Self { sinks, scope: Some(scope.into()), repair, rows_per_second, ..Self::default() }
     }
 }
 
@@ -242,10 +253,33 @@ pub(crate) async fn run(args: VerifyArgs, mut nodes: Endpoints, format: Format) 
             Failure::failed(format!("there was none yet; start one: tidegate verify {export}"))
         })?
     } else {
-        let request =
-            StartVerificationRequest { export: export.clone(), order: Some(order.into()) };
-        nodes.ask(|it| async { client(it).start_verification(request.clone()).await }).await?.number
+        return start(nodes, export, order.into(), &shown, format).await;
     };
+    let view = report(nodes, export, number, &shown, format).await?;
+    if cancel { Ok(()) } else { view.outcome() }
+}
+
+/// Starts a verification, and shows its result.
+pub(super) async fn start(
+    mut nodes: Endpoints,
+    export: String,
+    order: VerifyOrder,
+    shown: &ShownArgs,
+    format: Format,
+) -> Result<()> {
+    let request = StartVerificationRequest { export: export.clone(), order: Some(order) };
+    let started =
+        nodes.ask(|it| async { client(it).start_verification(request.clone()).await }).await?;
+    report(nodes, export, started.number, shown, format).await?.outcome()
+}
+
+async fn report(
+    mut nodes: Endpoints,
+    export: String,
+    number: u64,
+    shown: &ShownArgs,
+    format: Format,
+) -> Result<VerificationView> {
     let last = follow(&mut nodes, &export, number, (!shown.no_wait).then_some(format)).await?;
     let mut view = VerificationView::new(export, last);
     if view.count(|it| it.differences) > 0
@@ -253,8 +287,7 @@ pub(crate) async fn run(args: VerifyArgs, mut nodes: Endpoints, format: Format) 
     {
         output::note(&format!("the keys are not listed: {failure}"));
     }
-    output::show(format, &view, text)?;
-    if cancel { Ok(()) } else { view.outcome() }
+    output::show(format, &view, text).map(|()| view)
 }
 
 fn client(channel: Channel) -> VerificationsClient<Channel> {

@@ -103,6 +103,27 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
             ("AskReader", Rule::Node),
         ],
     ),
+    // A backup has the secrets that export files contain, and the keys of erasures' hashes.
+    (
+        "tidegate.v1.Backups",
+        &[("TakeBackup", Rule::Role(Admin)), ("RestoreExport", Rule::Role(Admin))],
+    ),
+    (
+        "tidegate.v1.Rewinds",
+        &[
+            ("GetRewind", Rule::Role(Viewer)),
+            ("StartRewind", Rule::Role(Operator)),
+            ("CancelRewind", Rule::Role(Operator)),
+        ],
+    ),
+    (
+        "tidegate.v1.Keys",
+        &[
+            ("TraceKey", Rule::Feed),
+            ("ListErasures", Rule::Role(Viewer)),
+            ("EraseKeys", Rule::Role(Operator)),
+        ],
+    ),
     // It uses secrets as `Plan` does. The service also checks for the export's feed.
     ("tidegate.v1.Transforms", &[("TryTransforms", Rule::Role(Operator))]),
     ("tidegate.v1.Feed", &[("Subscribe", Rule::Feed)]),

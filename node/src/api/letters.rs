@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
 use tidegate_connectors::delivery::letter_at;
-use tidegate_connectors::error::{Error, ErrorKind, Result};
+use tidegate_connectors::error::{ErrorKind, Result};
 use tidegate_proto::v1::dead_letters_server::DeadLetters;
 use tidegate_proto::v1::{
     ChangeBatch, DeadLetter, LetterSelection, LettersPurge, LettersReplay, ListLettersRequest,
@@ -29,7 +29,7 @@ const LISTED: usize = 100;
 const LISTED_MAX: usize = 10_000;
 const REASON_BYTES_MAX: usize = 200;
 
-/// The longest wait for a batch, and for this node to apply a command.
+/// The longest wait for this node to apply a command.
 const WAIT: Duration = Duration::from_secs(10);
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -240,23 +240,11 @@ impl Reader {
             .as_ref()
             .is_some_and(|(of, frame, _)| *of == id && (frame.first()..=frame.last()).contains(&at))
         {
-            let exchange = self.context.exchange.clone().for_feeds().with_credit(1);
-            let fetched = async { exchange.fetch(id, Sequence(at.0 - 1)).await?.next().await };
-            let silent = |_| {
-                Error::new(
-                    ErrorKind::Unavailable,
-                    format!("the spool of shard {id} does not answer"),
-                )
-            };
-            let frames = match tokio::time::timeout(WAIT, fetched).await.map_err(silent)? {
+            let frame = match self.context.exchange.frame_at(id, at.0).await {
                 Err(error) if error.kind() == ErrorKind::Gone => return Ok(None),
-                fetched => fetched?.frames,
+                frame => frame?,
             };
-            self.last = frames
-                .into_iter()
-                .next()
-                .map(|frame| frame.decode().map(|batch| (id, frame, batch)))
-                .transpose()?;
+            self.last = Some(frame.decode().map(|batch| (id, frame, batch))?);
         }
         self.last.as_ref().map(|(_, frame, batch)| letter_at(frame, batch, at)).transpose()
     }

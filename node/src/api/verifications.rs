@@ -7,7 +7,7 @@ use tidegate_proto::v1::verifications_server::Verifications;
 use tidegate_proto::v1::{
     AskReaderRequest, AskReaderResponse, CancelVerificationRequest, Export, GetVerificationRequest,
     GetVerificationResponse, ListDifferencesRequest, ListDifferencesResponse, Node, NodeState,
-    Scope, StartVerificationRequest, Verification, VerifyEnd, VerifyOrder, command,
+    StartVerificationRequest, Verification, VerifyEnd, VerifyOrder, command,
 };
 use tidegate_raft_store::State;
 use tokio::time::timeout;
@@ -15,15 +15,14 @@ use tonic::{Request, Response, Status, async_trait};
 
 use crate::access::Caller;
 use crate::api::admin::names;
-use crate::api::admin::propose::{act, open};
+use crate::api::admin::propose::{act, applied, open};
 use crate::cluster::status;
 use crate::verify::{Verifier, readers, report, schedule};
 
-/// The longest wait for this node to apply a command, and for another node's keys.
+/// The longest wait for another node's keys.
 const WAIT: Duration = Duration::from_secs(5);
 /// The longest wait for another node's progress, without which the answer is still of use.
 const PROGRESS_WAIT: Duration = Duration::from_secs(1);
-const SCOPE_BYTES_MAX: usize = 1024;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -130,9 +129,7 @@ impl VerificationsService {
         is_so: impl Fn(&Verification) -> bool + Sync,
     ) -> Answer<Verification> {
         let find = |state: &State| state.export(export_id)?.verification.clone().filter(&is_so);
-        let found = timeout(WAIT, self.0.context.control.until(find)).await;
-        let found = found.map_err(|_| Status::unknown("this node is behind the others"))?;
-        found.map(Response::new).map_err(|error| status(&error))
+        applied(&self.0.context.control, find).await.map(Response::new)
     }
 
     async fn progress(&self, export: &Export, node: &Node, here: bool) -> (String, u64) {
@@ -158,19 +155,8 @@ fn checked(mut order: VerifyOrder, export: &Export) -> Result<VerifyOrder, Statu
     if export.sinks.is_empty() {
         return Err(Status::invalid_argument(format!("export \"{name}\" has no sink to verify")));
     }
-    if let Some(sink) = order.sinks.iter().find(|it| export.sinks.iter().all(|of| of.name != **it))
-    {
-        let all = Vec::from_iter(export.sinks.iter().map(|it| it.name.as_str())).join(", ");
-        let why = format!("export \"{name}\" has no sink \"{sink}\"; it has {all}");
-        return Err(Status::not_found(why));
-    }
-    order.scope.take_if(|it| *it == Scope::default());
-    let is_long = |it: &Scope| it.collection.len().max(it.key_prefix.len()) > SCOPE_BYTES_MAX;
-    if order.scope.as_ref().is_some_and(is_long) {
-        let why =
-            format!("a collection and the beginning of keys have at most {SCOPE_BYTES_MAX} bytes");
-        return Err(Status::invalid_argument(why));
-    }
+    names::sinks(export, &order.sinks)?;
+    (order.scope, order.rewind) = (names::scope(order.scope)?, 0);
     order.sinks.sort();
     order.sinks.dedup();
     Ok(order)

@@ -1,5 +1,5 @@
-//! Does a verification's errands between two reads of the stream: says when the stream has caught up
-//! with the source, and appends repairs (adr/0025).
+//! Does errands between two reads of the stream: says when the stream has caught up with the source,
+//! appends repairs (adr/0025), and has a rewind take its steps.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::capture::letters::append;
 use crate::capture::merge::Merge;
+use crate::capture::rewind::Rewinder;
 use crate::log::spool::ShardLog;
 use crate::roles::errands::Errand;
 use crate::roles::exports::Job;
@@ -35,6 +36,7 @@ pub(super) struct Errands {
     epoch: Epoch,
     /// That of the stream: what another has seen may mean nothing to it.
     source: Arc<dyn Source>,
+    rewinder: Rewinder,
     open: Vec<(Errand, Stage)>,
     last: Option<Instant>,
 }
@@ -47,6 +49,8 @@ enum Stage {
     Following(Bytes),
     /// For changes of the keys to repair.
     Searching(Box<Search>),
+    /// Until the changes that a history lacks are appended.
+    Refilling,
     Done,
 }
 
@@ -61,7 +65,8 @@ struct Search {
 impl Errands {
     pub(super) fn new(context: &Context, log: Arc<ShardLog>, epoch: Epoch, job: &Job) -> Self {
         let (locks, source) = (Arc::clone(&context.alone), Arc::clone(&job.source));
-        Self { locks, log, epoch, source, open: Vec::new(), last: None }
+        let rewinder = Rewinder::new(context.control.clone(), Arc::clone(&log), epoch);
+        Self { locks, log, epoch, source, rewinder, open: Vec::new(), last: None }
     }
 
     /// Call this when all that the stream has returned is in the log. Returns how long the next read
@@ -82,15 +87,21 @@ impl Errands {
                     append(merge, self.letters(&search, merge.last())?.into_iter())?;
                     drop(errand.answer.send(Ok((self.epoch, merge.last()))));
                 }
+                Ok(Stage::Refilling)
+                    if self.rewinder.refill(merge, errand.request.refill.as_ref())? =>
+                {
+                    drop(errand.answer.send(Ok((self.epoch, merge.last()))));
+                }
                 Ok(Stage::Done) => drop(errand.answer.send(Ok((self.epoch, merge.last())))),
                 Ok(stage) => self.open.push((errand, stage)),
             }
         }
-        Ok(match self.last {
+        let rewinding = self.rewinder.step(merge)?;
+        Ok(rewinding.min(match self.last {
             _ if !self.open.is_empty() => OPEN_WAIT,
             Some(last) if last.elapsed() < RECENT => RECENT_WAIT,
             Some(_) | None => Duration::MAX,
-        })
+        }))
     }
 
     fn advance(&self, errand: &Errand, stage: Stage, stream: &dyn ChangeStream) -> Result<Stage> {
@@ -106,13 +117,14 @@ impl Errands {
             Stage::Following(seen) if !stream.passed(&seen) => Stage::Following(seen),
             Stage::New | Stage::Following(_) => match &errand.request.repairs {
                 Some(repairs) => Stage::Searching(Search::new(repairs)?.into()),
+                None if errand.request.refill.is_some() => Stage::Refilling,
                 None => Stage::Done,
             },
             Stage::Searching(mut search) => {
                 search.advance(&self.log)?;
                 Stage::Searching(search)
             }
-            Stage::Done => Stage::Done,
+            Stage::Refilling | Stage::Done => stage,
         })
     }
 
@@ -129,7 +141,12 @@ impl Errands {
             last = last.next();
             let stamp = Stamp { epoch: self.epoch, first: last, ..Stamp::default() };
             let frame = out.encode(stamp, Codec::None).bytes().clone();
-            letters.push(Letter { sink: search.sink.clone(), frame, replay: false, repair: true });
+            letters.push(Letter {
+                sink: search.sink.clone(),
+                frame,
+                repair: true,
+                ..Letter::default()
+            });
         }
         Ok(letters)
     }

@@ -11,7 +11,8 @@ use tidegate_connectors::kit::OwnedTask;
 use tidegate_connectors::sinks::key_hash;
 use tidegate_connectors::sources::Read;
 use tidegate_proto::v1::{
-    ChangeBatch, DeadLetter, Details, Letter, LettersMoved, Operation, Shard, command,
+    ChangeBatch, DeadLetter, Details, Erasure, Letter, LettersMoved, Operation, Shard, ShardId,
+    command,
 };
 use tidegate_proto::{BatchBuilder, Draft, Epoch, Frame, Sequence};
 use tokio::time::Instant;
@@ -115,7 +116,7 @@ impl Letters {
                     sink: sink.clone(),
                     frame: frame.bytes().clone(),
                     replay: true,
-                    repair: false,
+                    ..Letter::default()
                 }),
             )?;
         }
@@ -155,6 +156,10 @@ impl Letters {
         let held = shard.bytes_after(oldest);
         let is_worth = self.log.last().0.saturating_sub(oldest) > HELD_MIN + letters.len() as u64
             && held > 2 * letters.iter().map(|it| it.bytes).sum::<u64>();
+        let ShardId { export_id, index } = self.log.shard();
+        let holds =
+            |it: &Erasure| it.spooled.get(index as usize).is_some_and(|upto| oldest <= *upto);
+        let is_worth = is_worth || self.control.read(|state| state.erasing(export_id).any(holds));
         let is_old = |(_, batch): (Frame, ChangeBatch)| {
             clock::now_ms() - batch.captured_ms >= i64::from(self.retention.hours) * 3_600_000
         };
@@ -172,8 +177,7 @@ impl Letters {
             changes.iter().map(|(it, frame)| Letter {
                 sink: it.sink.clone(),
                 frame: frame.bytes().clone(),
-                replay: false,
-                repair: false,
+                ..Letter::default()
             }),
         )?;
         let (control, id, last) = (self.control.clone(), self.log.shard(), merge.last().0);
@@ -235,8 +239,13 @@ pub(super) fn append(merge: &mut Merge, letters: impl Iterator<Item = Letter>) -
             merge.take_stream(&out, Read::default(), Vec::new())?;
             out.clear();
         }
-        out.push(&Draft::bare(Operation::Letter, "", &[]));
-        out.attach(&Details { letter: Some(letter.into()), ..Details::default() });
+        push(&mut out, letter);
     }
     merge.take_stream(&out, Read::default(), Vec::new())
+}
+
+/// `out` must have nothing but letters.
+pub(super) fn push(out: &mut BatchBuilder, letter: Letter) {
+    out.push(&Draft::bare(Operation::Letter, "", &[]));
+    out.attach(&Details { letter: Some(letter.into()), ..Details::default() });
 }

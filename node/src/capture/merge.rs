@@ -3,6 +3,7 @@
 //! Does not wait, and reads neither sources nor the cluster: the reader hands over batches and
 //! pages, and whatever may pass is appended.
 
+mod carry;
 mod pending;
 mod tally;
 
@@ -12,10 +13,11 @@ use bytes::Bytes;
 use tidegate_connectors::delivery::Added;
 use tidegate_connectors::error::Result;
 use tidegate_connectors::sources::Read;
-use tidegate_proto::v1::{Progress, Rewound, Scope, SnapshotState};
+use tidegate_proto::v1::{Operation, Progress, RewindProgress, Scope, SnapshotState};
 use tidegate_proto::{BatchBuilder, Codec, Epoch, Sequence, Stamp};
 use tidegate_raft_store::absorb;
 
+pub(crate) use self::carry::Carry;
 pub(crate) use self::pending::Pending;
 use crate::capture::restart::Restart;
 use crate::capture::snapshot::rounds::covers;
@@ -41,6 +43,8 @@ pub(crate) struct Owner {
     pub(crate) sweeps: bool,
     /// The version of the export's transforms, for what a sweep appends.
     pub(crate) transform: String,
+    /// The only sinks that get the rows; none for all.
+    pub(crate) lane: Vec<String>,
 }
 
 /// The merge of one shard under one owner.
@@ -58,42 +62,6 @@ pub(crate) struct Merge {
     sweep: Option<Sweep>,
     /// It keeps a tally.
     counts: bool,
-}
-
-/// What the next batch must carry besides its changes. Does no I/O.
-#[derive(Debug)]
-pub(crate) struct Carry {
-    /// The whole progress, as of the last batch or idle step.
-    progress: Progress,
-    /// The part that no batch has carried yet.
-    unsent: Progress,
-    rewound: Option<Rewound>,
-}
-
-impl Carry {
-    /// The first batch carries all of `progress`, for writers that start from a checkpoint between
-    /// two batches, and for readers of the log that know of chunks which are read again since a
-    /// spool was lost.
-    pub(crate) fn new(progress: Progress, rewound: Option<Rewound>) -> Self {
-        Self { unsent: Progress { whole: true, ..progress.clone() }, progress, rewound }
-    }
-
-    /// How far the shard is.
-    pub(crate) fn progress(&self) -> &Progress {
-        &self.progress
-    }
-
-    /// Returns what a batch that moves the progress by `delta` must carry.
-    pub(crate) fn take(&mut self, delta: &Progress) -> (Progress, Option<Rewound>) {
-        self.note(delta);
-        (std::mem::take(&mut self.unsent), self.rewound.take())
-    }
-
-    /// Notes that the source was read further without a change.
-    fn note(&mut self, delta: &Progress) {
-        absorb(&mut self.unsent, delta);
-        absorb(&mut self.progress, delta);
-    }
 }
 
 impl Merge {
@@ -166,6 +134,12 @@ impl Merge {
         self.append(out, &delta, self.in_snapshot() && self.remembers_keys())
     }
 
+    /// Appends letters of a rewind together with how far that is afterwards.
+    pub(crate) fn take_rewound(&mut self, out: &BatchBuilder, now: RewindProgress) -> Result<()> {
+        let delta = Progress { rewind: Some(now.into()), ..Progress::default() };
+        if out.is_empty() { self.advance(&delta) } else { self.append(out, &delta, false) }
+    }
+
     /// Whether pages are to come, whose rows give way to changes of their keys.
     pub(crate) fn awaits_pages(&self) -> bool {
         self.in_snapshot() && self.remembers_keys()
@@ -225,6 +199,9 @@ impl Merge {
         let round = self.progress().round;
         let mut gone = sweep.next(&self.log, round, self.owner.sweeps, &self.owner.scope)?;
         gone.out.name_transform(&self.owner.transform);
+        if gone.out.pending().all(|it| it.operation == Operation::Snapshot) {
+            gone.out.name_lane(&self.owner.lane);
+        }
         if !gone.out.is_empty() {
             self.append(&gone.out, &Progress::default(), false)?;
         }
@@ -293,6 +270,9 @@ impl Merge {
         });
         if let Some(error) = failed {
             return Err(error);
+        }
+        if rows.pending().all(|it| it.operation != Operation::Delete) {
+            rows.name_lane(&self.owner.lane);
         }
         let mut at = self.progress().chunks.get(&chunk).cloned().unwrap_or_default();
         at.cursor = page.cursor;

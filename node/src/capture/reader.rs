@@ -1,5 +1,6 @@
 //! Captures one shard: merges its stream and its snapshot into the spool.
 
+mod ahead;
 mod anchor;
 mod begin;
 mod ended;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::ahead::Goal;
 use self::anchor::anchor;
 use self::begin::begin;
 use crate::capture::cuts::{Cuts, READ_WAIT_MAX};
@@ -104,6 +106,7 @@ pub(crate) async fn run(
         cuts: job.spec.window().map(|_| Cuts::new(control.clone(), id)),
         letters: Letters::new(control.clone(), Arc::clone(&log), epoch, job.spec.retention.clone()),
         errands: Errands::new(&context, Arc::clone(&log), epoch, &job),
+        goal: Goal::of(&job, &shard)?,
         transforming,
         losses: Losses::new(control, Arc::clone(&log), epoch, &job),
         context,
@@ -153,6 +156,8 @@ struct Reader {
     letters: Letters,
     errands: Errands,
     transforming: Transforming,
+    /// `None` unless sinks are ahead of the log.
+    goal: Option<Goal>,
     /// `None` without windows.
     cuts: Option<Cuts>,
     /// The snapshot is paused.
@@ -176,7 +181,8 @@ impl Reader {
         let captured = self.transforming.index(&self.merge.progress().transform);
         let position = &job.transforms.unseal(&self.merge.progress().stream)?;
         let opened = job.source.stream_from(spec, position, captured).await;
-        opened.map_err(|error| self.note_gone(error))
+        let mut stream = opened.map_err(|error| self.note_gone(error))?;
+        self.goal.iter().try_for_each(|goal| goal.limit(&mut *stream)).map(|()| stream)
     }
 
     fn note_gone(&mut self, error: Error) -> Error {
@@ -211,7 +217,7 @@ impl Reader {
         let mut safe = self.log.safe();
         let mut idle = IDLE;
         let mut headroom_due = Instant::now();
-        while !*stop.borrow() && !self.captured_to_the_end() {
+        while !*stop.borrow() && !self.captured_to_the_end() && !self.is_at_goal() {
             // Do not read more than the spool has room for.
             tokio::select! {
                 () = room(&self.context.spool) => {}

@@ -78,6 +78,9 @@ pub(crate) async fn restart(context: &Context, shard: &Shard, epoch: Epoch) -> R
     }
     let log = context.spool.begin(id, epoch, last.next(), progress.clone())?;
     log.take_over(epoch, (last.next(), progress.clone()), others)?;
+    // A restore has recorded its loss already.
+    let rewound = rewound
+        .or_else(|| context.control.read(|state| unmarked_loss(state.gaps_of(id), last.next())));
     Ok(Restart { log, rewound, unrecorded: Added { progress, ..Added::default() } })
 }
 
@@ -92,7 +95,7 @@ pub(crate) fn continues_log(shard: &Shard, next: Sequence, made: Epoch) -> bool 
 
 /// Whether nobody can have seen anything of the shard's log.
 pub(crate) fn is_fresh(shard: &Shard, captured: &Checkpoint) -> bool {
-    captured.sequence == 0 && !shard.copied
+    captured.sequence == shard.restored && !shard.copied
 }
 
 /// The sequence after which a new log begins if the shard is read again from `from`, and the range
@@ -237,7 +240,7 @@ pub(crate) fn unmarked_loss<'a>(
 }
 
 /// Completes the progress of a sink with the shard's anchor, where a sink without changes begins.
-fn anchored(mut at: Checkpoint, shard: &Shard) -> Checkpoint {
+pub(crate) fn anchored(mut at: Checkpoint, shard: &Shard) -> Checkpoint {
     let mut progress = shard.anchor.clone().unwrap_or_default();
     if let Some(delivered) = &at.progress {
         absorb(&mut progress, delivered);

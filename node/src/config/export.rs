@@ -8,8 +8,10 @@ use tidegate_connectors::kit::{blocking, explain};
 use tidegate_connectors::schema::Contract;
 use tidegate_connectors::sinks::SinkSpec;
 use tidegate_connectors::transform::Transforms;
+use tidegate_proto::v1::Shadow;
 
 use crate::config::letters::{self, DeadLettersConfig};
+use crate::config::shadow;
 use crate::config::verify::VerifyConfig;
 use crate::config::window::WindowConfig;
 
@@ -215,6 +217,7 @@ impl ExportSpec {
                 return Err(refuse(&format!("two sinks are named \"{}\"; rename one", sink.name)));
             }
         }
+        spec.shadows()?;
         let unknown = |name: &&String| !sinks.iter().any(|sink| sink.name == **name);
         if let Some(name) = spec.regions.sinks.keys().find(unknown) {
             let names: Vec<_> = sinks.iter().map(|sink| sink.name.as_str()).collect();
@@ -254,11 +257,12 @@ impl ExportSpec {
 
     /// Whether the sink with this name parks what it refuses; `None` if its table does not say.
     pub(crate) fn parks(&self, sink: &str) -> Option<bool> {
-        let table = self
-            .sinks
-            .iter()
-            .find(|it| string_at(it, "name").or(string_at(it, "kind")) == Some(sink))?;
-        letters::parks(table).ok()?
+        letters::parks(self.sinks.iter().find(|it| name_of(it) == sink)?).ok()?
+    }
+
+    /// The sinks that are on trial, by name.
+    pub(crate) fn shadows(&self) -> Result<BTreeMap<String, Shadow>> {
+        shadow::shadows(self.sinks.iter().map(|it| (name_of(it), it))).map_err(|why| refuse(&why))
     }
 
     /// The source's `kind`.
@@ -284,12 +288,16 @@ fn sink_of(mut table: toml::Table) -> Result<SinkSpec> {
     let kind = string_at(&table, "kind")
         .ok_or_else(|| refuse("every [[sink]] needs a `kind`, for example kind = \"lake\""))?
         .to_owned();
-    let name = string_at(&table, "name").unwrap_or(&kind).to_owned();
+    let name = name_of(&table).to_owned();
     table.remove("kind");
     table.remove("name");
     letters::parks(&table).map_err(|why| refuse(&why))?;
-    table.remove("on-refused");
+    table.retain(|key, _| key != "on-refused" && !shadow::SETTINGS.contains(&key));
     Ok(SinkSpec { name, kind, table })
+}
+
+fn name_of(sink: &toml::Table) -> &str {
+    string_at(sink, "name").or(string_at(sink, "kind")).unwrap_or_default()
 }
 
 fn string_at<'a>(table: &'a toml::Table, key: &str) -> Option<&'a str> {

@@ -2,7 +2,7 @@
 
 /// Table, setting, and the first level that knows it: a node below that level would refuse
 /// the whole file. See `tidegate_raft_store::LEVEL`.
-const SINCE: [(&str, &str, u32); 14] = [
+const SINCE: [(&str, &str, u32); 15] = [
     ("sink", "documents", 4),
     ("source", "streams-endpoint", 4),
     ("retention", "behind-bytes", 4),
@@ -17,6 +17,7 @@ const SINCE: [(&str, &str, u32); 14] = [
     ("sink", "registry", 6),
     ("sink", "windows-topic", 7),
     ("sink", "on-refused", 8),
+    ("sink", "shadow-of", 10),
 ];
 /// The same for settings that only these kinds of sources and sinks did not have from the start.
 const SINCE_OF_KIND: [(&str, &str, &str, u32); 6] = [

@@ -9,6 +9,7 @@ mod level;
 mod limits;
 mod memory;
 pub(crate) mod node;
+mod shadow;
 mod verify;
 mod window;
 
@@ -23,3 +24,4 @@ pub use limits::Limits;
 pub use node::{ClusterConfig, NodeConfig, NodeFlags};
 pub(crate) use verify::VerifyConfig;
 pub(crate) use window::WindowConfig;
+pub(crate) use window::milliseconds;

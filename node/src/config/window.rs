@@ -36,7 +36,8 @@ impl TryFrom<String> for Period {
     }
 }
 
-fn milliseconds(text: &str) -> Option<u64> {
+/// Of a duration in lower case, written like a [`Period`].
+pub(crate) fn milliseconds(text: &str) -> Option<u64> {
     let (mut rest, mut sum) = (text.trim(), None);
     while !rest.is_empty() {
         let (number, tail) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit())?);

@@ -12,3 +12,4 @@ mod surroundings; // what a sink learns about the other shards
 pub(crate) mod writer; // the loop that every delivered change passes through
 
 pub use self::set_aside::run as run_set_aside;
+pub(crate) use surroundings::ancestors;

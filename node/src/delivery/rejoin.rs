@@ -85,7 +85,9 @@ impl Rejoin<'_> {
         });
         let rows = lacks && wants_rows(self.job, self.has());
         let sink = self.sink.to_owned();
-        let command = SinkRejoin { shard: Some(id), epoch, sink, has, lacks, rows };
+        let in_lane = command::Kind::SinkRejoin(SinkRejoin { lane: true, ..SinkRejoin::default() });
+        let lane = self.context.control.read(|state| state.is_known_to_all(&in_lane)).is_ok();
+        let command = SinkRejoin { shard: Some(id), epoch, sink, has, lacks, rows, lane };
         self.context.control.insist(command::Kind::SinkRejoin(command)).await?;
         // The next writer starts from the state of this node.
         let over = |shard: Option<&Shard>| shard.is_none_or(|shard| shard.epoch != epoch);

@@ -14,7 +14,10 @@ use crate::roles::exports::Job;
 pub(super) fn surroundings(writer: &SinkWatch, job: &Job) -> Surroundings {
     let (control, id) = (&writer.context.control, writer.id);
     let watch = Arc::new(Watch { control: control.clone(), id, sink: writer.sink.clone() });
-    let ancestors = control.read(|state| ancestors(state, id));
+    let ancestors = control.read(|state| {
+        let shards = Vec::from_iter(state.shards_of(id.export_id));
+        state.shard(id).map(|it| ancestors(it, &shards)).unwrap_or_default()
+    });
     let windows = job.spec.window().map(|_| Arc::clone(&watch) as _);
     Surroundings { ancestors, snapshot: Some(watch), windows, parks: parks(writer, job) }
 }
@@ -25,13 +28,14 @@ pub(super) fn parks(writer: &SinkWatch, job: &Job) -> bool {
     job.spec.parks(&writer.sink).unwrap_or_else(|| writer.context.control.read(by_default))
 }
 
-fn ancestors(state: &State, id: ShardId) -> Vec<String> {
+/// See [`Surroundings::ancestors`]. `shards` are all of the export.
+pub(crate) fn ancestors(of: &Shard, shards: &[&Shard]) -> Vec<String> {
     let parents = |shard: &Shard| shard.spec.iter().flat_map(|it| it.parents.clone()).collect();
-    let mut waiting: Vec<String> = state.shard(id).map(parents).unwrap_or_default();
+    let mut waiting: Vec<String> = parents(of);
     let mut all = Vec::new();
     while let Some(name) = waiting.pop() {
         if !all.contains(&name) {
-            let parent = state.shards_of(id.export_id).find(|shard| shard.name() == name);
+            let parent = shards.iter().copied().find(|shard| shard.name() == name);
             waiting.extend(parent.map(parents).unwrap_or_default());
             all.push(name);
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::sync::Arc;
 
-use tidegate_connectors::delivery::stage::Stages;
+use tidegate_connectors::delivery::stage::{Sample, Stages};
 use tidegate_connectors::delivery::{self, Added, Delivered, Delivery, Parking};
 use tidegate_connectors::error::{Error, ErrorKind, Refusal, Result};
 use tidegate_connectors::memory::Account;
@@ -109,12 +109,17 @@ async fn begin(
     };
     let memory = context.spool.memory().sinks.account();
     let delivery =
-        delivery(watch, job, Delivery::new(sink, Stages::default(), begin, memory.clone()));
+        delivery(watch, job, Delivery::new(sink, stages(job, name)?, begin, memory.clone()));
     let (watch, export, frames) = (watch.clone(), job.name.clone(), VecDeque::new());
     Ok(Some((
         Writer { delivery, frames, memory, watch, export, reporter, probed: false, replays },
         fetch,
     )))
+}
+
+fn stages(job: &Job, sink: &str) -> Result<Stages> {
+    let shadow = job.spec.shadows()?.remove(sink).filter(|it| it.percent < 100);
+    Ok(Stages::new(shadow.map(|it| Arc::new(Sample(it.percent)) as _)))
 }
 
 /// Adds what the export's file says to a `plain` delivery.
@@ -146,10 +151,14 @@ async fn open(config: &SinkConfig, watch: &SinkWatch, job: &Job) -> Result<Opene
 /// What the sink must know about its writer.
 fn target(watch: &SinkWatch, job: &Job) -> Result<SinkShard> {
     let (SinkWatch { context, sink, .. }, id, epoch) = (watch, watch.id, watch.epoch);
-    let shard = context.control.read(|state| under(state, id, epoch))?;
+    let cluster_id = &context.control.identity().cluster_id;
+    let (shard, uid) = context.control.read(|state| {
+        (under(state, id, epoch), state.export(id.export_id).map(|it| it.uid(cluster_id)))
+    });
+    let shard = shard?;
     Ok(SinkShard {
         export: job.name.clone(),
-        uid: format!("{}/{}", context.control.identity().cluster_id, id.export_id),
+        uid: uid.unwrap_or_default(),
         shard: shard.spec.unwrap_or_default().name,
         sink: sink.to_owned(),
         epoch,

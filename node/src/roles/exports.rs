@@ -34,6 +34,28 @@ pub struct Job {
 }
 
 impl Job {
+    /// Parses `text` and opens its source. `export_id` is where its sinks find their schemas.
+    pub(crate) async fn open(
+        name: String,
+        text: &str,
+        control: &Control,
+        export_id: u64,
+    ) -> Result<Self> {
+        let spec = ExportSpec::parse(text)?;
+        let source = sources::open(&SourceConfig::parse(&spec)?).await?;
+        let mut sinks = HashMap::new();
+        for sink in spec.sinks()? {
+            // A sink with invalid settings must not stop the others.
+            if let Ok(config) = sinks::parse(&sink) {
+                sinks.insert(sink.name.clone(), config);
+            }
+        }
+        let registry = Arc::new(ClusterRegistry { control: control.clone(), export_id });
+        let schemas = Arc::new(Schemas::new(spec.contract().clone(), registry));
+        let transforms = Arc::new(spec.transforms().await?);
+        Ok(Self { name, spec, source, sinks, schemas, transforms, control: Some(control.clone()) })
+    }
+
     /// What the index beside a shard's log keeps of each key; `None` without an index.
     #[must_use]
     pub fn keeps(&self, shard: &ShardSpec) -> Option<Keeps> {
@@ -93,7 +115,7 @@ impl Exports {
         {
             return Ok(Arc::clone(job));
         }
-        let job = Arc::new(read(name, &text, &self.control, export_id).await?);
+        let job = Arc::new(Job::open(name, &text, &self.control, export_id).await?);
         self.lock().insert(export_id, (version, Arc::clone(&job)));
         Ok(job)
     }
@@ -106,20 +128,4 @@ impl Exports {
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, (u64, Arc<Job>)>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-async fn read(name: String, text: &str, control: &Control, export_id: u64) -> Result<Job> {
-    let spec = ExportSpec::parse(text)?;
-    let source = sources::open(&SourceConfig::parse(&spec)?).await?;
-    let mut sinks = HashMap::new();
-    for sink in spec.sinks()? {
-        // A sink with invalid settings must not stop the others.
-        if let Ok(config) = sinks::parse(&sink) {
-            sinks.insert(sink.name.clone(), config);
-        }
-    }
-    let registry = Arc::new(ClusterRegistry { control: control.clone(), export_id });
-    let schemas = Arc::new(Schemas::new(spec.contract().clone(), registry));
-    let transforms = Arc::new(spec.transforms().await?);
-    Ok(Job { name, spec, source, sinks, schemas, transforms, control: Some(control.clone()) })
 }

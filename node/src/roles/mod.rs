@@ -2,6 +2,7 @@
 //! and sink, and a copy of each shard's log that another node reads.
 
 mod context; // what every task needs from its node
+pub(crate) mod erased; // the erasures that name a key
 pub(crate) mod errands; // what other tasks ask of a reader
 pub(crate) mod exports; // parsed export files and their open sources
 pub(crate) mod locks; // one task at a time on a shard's log

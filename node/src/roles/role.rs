@@ -52,6 +52,8 @@ pub(crate) struct Assignment {
     pub(crate) position_set: u64,
     /// The latest round that was requested.
     pub(crate) round: u32,
+    /// How many positions of sinks the reader of a restored shard has yet to reach.
+    pub(crate) ahead: usize,
     /// What its reader does about that round.
     pub(crate) snapshot: SnapshotGoal,
     /// Its writer only reports what its sink has, and delivers nothing.
@@ -79,6 +81,7 @@ impl Assignment {
             splitting: false,
             position_set: 0,
             round: 0,
+            ahead: 0,
             snapshot: SnapshotGoal::Running,
             tells: false,
         }
@@ -115,9 +118,12 @@ pub(crate) fn wanted(state: &State, node: NodeId) -> BTreeMap<Role, Assignment> 
                 splitting: shard.splitting,
                 position_set: shard.position_set,
                 round: shard.round,
+                ahead: shard.ahead.len(),
                 snapshot: match shard.canceled {
                     true => SnapshotGoal::Canceled,
                     false if paused || export.snapshot_paused => SnapshotGoal::Paused,
+                    // Sinks that are ahead would miss the rows.
+                    false if !shard.ahead.is_empty() => SnapshotGoal::Paused,
                     false => SnapshotGoal::Running,
                 },
                 ..assignment
@@ -132,7 +138,7 @@ pub(crate) fn wanted(state: &State, node: NodeId) -> BTreeMap<Role, Assignment> 
             if !paused || shard.waits_for(sink) {
                 wanted.insert(
                     Role::Writer(id, sink.clone()),
-                    Assignment { tells: paused, ..assignment },
+                    Assignment { tells: paused || shard.is_ahead(sink), ..assignment },
                 );
             }
         }

@@ -9,7 +9,7 @@
 //! A key without due changes was the same throughout the reading of the source, so the sink must have
 //! what was read. For any other, it must have the last due change. It may also have a later one.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use tidegate_connectors::sinks::{Content, Keeps};
 use tidegate_proto::v1::DifferenceKind as Kind;
@@ -145,6 +145,25 @@ fn has_all(delivered: &[Entry], known: &Known) -> bool {
     })
 }
 
+/// The places of the logged changes of which a history has nothing. It may have one after a replay or a
+/// repair, in a place that no change of the key has in the log.
+pub(super) fn lacking(Known { logged, found, .. }: &Known) -> Vec<(u32, u64)> {
+    let [places, taken] =
+        [logged, found].map(|it| HashSet::<_>::from_iter(it.iter().filter_map(Entry::place)));
+    let mut elsewhere = HashMap::<_, Vec<_>>::new();
+    for entry in found.iter().filter(|it| it.place().is_some_and(|it| !places.contains(&it))) {
+        elsewhere.entry(document(entry.content())).or_default().push(entry.place());
+    }
+    let mut is_elsewhere = |change: &Entry| {
+        let copies = elsewhere.entry(document(change.content())).or_default();
+        let later = copies.iter().position(|it| *it > change.place());
+        later.map(|index| copies.remove(index)).is_some()
+    };
+    let absent = logged.iter().filter(|it| it.content() != Content::Unknown);
+    let absent = absent.filter(|it| it.place().is_some_and(|it| !taken.contains(&it)));
+    absent.filter(|it| !is_elsewhere(it)).filter_map(Entry::place).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use tidegate_connectors::sinks::FoundRow;
@@ -165,14 +184,7 @@ mod tests {
                 },
             };
             let change = Some((0, at.parse().unwrap())).filter(|(_, at)| *at > 0);
-            Entry::new(&FoundRow {
-                id: 1,
-                collection: "",
-                key: b"",
-                content,
-                change,
-                arrival: (0, 0),
-            })
+            Entry::new(&FoundRow { change, ..FoundRow::with_id(1, "", b"", content) })
         };
         text.split_whitespace().map(entry).collect()
     }
@@ -253,6 +265,22 @@ mod tests {
         );
         let lenient = Judge { may_repeat: true, ..judge(Keeps::LastChanges) };
         check(&lenient, &[("2", "5=1 6=2", "6=2 6=2", Finding::Equal)]);
+    }
+
+    #[test]
+    fn a_history_lacks_the_changes_that_it_has_neither_in_their_place_nor_later() {
+        for (logged, found, expected) in [
+            ("5=1 6=2 7=-", "5=1 6=2 7=-", &[][..]),
+            ("5=1 6=2 7=-", "6=2", &[5, 7]),
+            ("5=1 6=2", "5=9 6=2", &[]),
+            ("5=1 6=2", "2=1 6=2", &[5]),
+            ("5=1 6=2 7=1", "8=1 9=2", &[7]),
+            ("5=?", "", &[]),
+        ] {
+            let known =
+                Known { source: Vec::new(), logged: entries(logged), found: entries(found) };
+            assert_eq!(Vec::from_iter(lacking(&known).iter().map(|it| it.1)), expected, "{found}");
+        }
     }
 
     #[test]

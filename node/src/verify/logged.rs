@@ -2,20 +2,16 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tidegate_connectors::error::{Error, ErrorKind, Result};
+use tidegate_connectors::error::Result;
 use tidegate_connectors::kit::compute;
 use tidegate_connectors::sinks::{Content, FoundRow, Written};
+use tidegate_proto::Frame;
 use tidegate_proto::v1::Operation;
-use tidegate_proto::{Frame, Sequence};
 
 use super::SYSTEM;
 use super::entry::Entry;
 use super::look::Notes;
-
-/// The longest wait for a batch.
-const FETCH_WAIT: Duration = Duration::from_secs(30);
 
 /// Notes the changes of a shard after `needed.start` up to `needed.end`, and as far as they are retained,
 /// those after `wanted`. `Gone` if needed ones are not.
@@ -25,46 +21,23 @@ pub(super) async fn read(
     wanted: u64,
     needed: Range<u64>,
 ) -> Result<()> {
-    let (shard, mut after) = (&notes.run.shards[index as usize], wanted);
-    let (id, exchange) =
-        (shard.id.unwrap_or_default(), notes.run.context.exchange.clone().for_feeds());
-    let silent = |_| {
-        let why = format!("the spool of shard {} does not answer", shard.name());
-        Error::new(ErrorKind::Unavailable, why)
-    };
-    let mut open = None;
-    while after < needed.end {
-        let next = async {
-            let fetch = match &mut open {
-                Some(fetch) => fetch,
-                None => open.insert(exchange.fetch(id, Sequence(after)).await?),
-            };
-            fetch.acknowledge(Sequence(after));
-            fetch.next().await
-        };
-        match tokio::time::timeout(FETCH_WAIT, next).await.map_err(silent)? {
-            Err(error) if error.kind() == ErrorKind::Gone && after < needed.start => {
-                let oldest = async { exchange.fetch_oldest(id).await?.next().await };
-                let oldest = tokio::time::timeout(FETCH_WAIT, oldest).await.map_err(silent)??;
-                let dropped = oldest.frames.first().map_or(oldest.stable.0, |it| it.first().0 - 1);
-                let goes_on = Some(dropped).filter(|it| *it > after).unwrap_or(needed.start);
-                (after, open) = (goes_on.min(needed.start), None);
-            }
-            fetched => {
-                let (frames, notes, range) =
-                    (fetched?.frames, Arc::clone(notes), after..needed.end);
-                after = frames.last().map_or(after, |frame| frame.last().0);
-                let noted =
-                    move || frames.iter().try_for_each(|it| note(&notes, index, it, &range));
-                compute(SYSTEM, noted).await?;
-            }
-        }
+    let (run, range) = (&notes.run, wanted..needed.end);
+    let id = run.shards[index as usize].id.unwrap_or_default();
+    let mut frames = run.context.exchange.frames(id, range.clone()).retained(needed.start);
+    while let Some(frames) = frames.next().await? {
+        let (notes, range) = (Arc::clone(notes), range.clone());
+        compute(SYSTEM, move || frames.iter().try_for_each(|it| note(&notes, index, it, &range)))
+            .await?;
     }
     Ok(())
 }
 
 fn note(notes: &Notes, index: u32, frame: &Frame, range: &Range<u64>) -> Result<()> {
     let (batch, shard) = (frame.decode()?, notes.run.shards[index as usize].name());
+    if !batch.is_for(&notes.target().name) {
+        return Ok(());
+    }
+    notes.note_collections(&batch.collections);
     let (documents, back) = (batch.documents()?, &notes.target().back);
     for (sequence, change) in (frame.first().0..).zip(&batch.changes) {
         if !change.operation().is_of_key() || sequence <= range.start || sequence > range.end {
@@ -85,12 +58,8 @@ fn note(notes: &Notes, index: u32, frame: &Frame, range: &Range<u64>) -> Result<
         };
         let change = Some((index, sequence));
         notes.push(&Entry::new(&FoundRow {
-            id,
-            collection,
-            key,
-            content,
             change,
-            arrival: (0, 0),
+            ..FoundRow::with_id(id, collection, key, content)
         }))?;
     }
     notes.run.doing.count(batch.changes.len() as u64);

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tidegate_connectors::error::{Error, ErrorKind, Result};
+use tidegate_connectors::error::Result;
 use tidegate_connectors::kit::{blocking, unfinished};
 use tidegate_connectors::sinks::{Content, Coverage, FoundRow, Keeps, Reading, key_hash};
 use tidegate_proto::Key;
-use tidegate_proto::v1::{
-    Comparison, Difference, DifferenceKind as Kind, DifferenceState, ExportState, Shard,
-};
+use tidegate_proto::v1::{Comparison, Difference, DifferenceKind as Kind, DifferenceState, Shard};
 use tidegate_raft_store::State;
 
 use super::entry::Entry;
@@ -18,7 +16,7 @@ use super::judge::{Finding, Judge, Known, Verdict};
 use super::run::{Run, Target};
 use super::scan::Scanned;
 use super::spill::{Sorted, Spill};
-use super::{SYSTEM, logged, readers};
+use super::{SYSTEM, logged, readers, sinks};
 use crate::config::SnapshotMode;
 
 /// The most keys of a sink that are looked at again, named and repaired, and the most bytes of them.
@@ -64,9 +62,11 @@ pub(super) struct Notes {
     only: Option<Arc<HashSet<u128>>>,
     /// Taken when the look ends or is dropped, which stops those who still read.
     spill: Mutex<Option<Spill>>,
+    /// Those of the batches that it was given.
+    collections: Mutex<BTreeSet<String>>,
 }
 
-struct OpenNotes(Arc<Notes>);
+pub(super) struct OpenNotes(pub(super) Arc<Notes>);
 
 /// `upto` is [`Judge::upto`]. With `only`, the counts mean nothing.
 pub(super) async fn look(
@@ -78,26 +78,13 @@ pub(super) async fn look(
 ) -> Result<Look> {
     let (control, sink) = (&run.context.control, &run.targets[target]);
     let again = if only.is_some() { " again" } else { "" };
-    let cut = run.job.spec.window().map_or("", |_| "; `tidegate window cut` may end that wait");
-    run.doing.begin(format!("waits until sink {} has what was captured{cut}", sink.name));
-    let shards = control.until(|state| delivered(state, run, sink, upto).transpose()).await??;
+    let shards = until_delivered(run, sink, upto).await?;
     let mut parked = control.read(|state| parked_keys(state, run, sink));
 
     run.doing.begin(format!("reads sink {}{again}", sink.name));
     let found = OpenNotes::new(run, target, only.clone(), "found").await?;
-    let (notes, has) = (Arc::clone(&found.0), |it: &Shard| it.delivered.get(&sink.name).cloned());
-    let reading = Reading {
-        shards: Vec::from_iter(shards.iter().map(|shard| {
-            (
-                shard.name().to_owned(),
-                has(shard).filter(|at| at.records > 0).map_or(0, |at| at.sequence),
-            )
-        })),
-        collections: run.collections(scanned),
-        take: Box::new(move |row| notes.take(&row)),
-    };
     let Coverage { keeps, may_repeat, mut damage } =
-        Arc::clone(&sink.back).read(Arc::new(reading)).await?;
+        found.read_sink(&shards, run.collections(scanned)).await?;
 
     run.doing.begin(format!("reads the changes that sink {} should have", sink.name));
     let ends = readers::ends(&run.context, &run.shards, false).await?;
@@ -131,31 +118,10 @@ pub(super) async fn look(
 }
 
 /// The shards, once readers of the sink see all up to `upto`. Fails if they will not without an operator.
-fn delivered(state: &State, run: &Run, sink: &Target, upto: &[u64]) -> Result<Option<Vec<Shard>>> {
-    let (export_id, name) = (run.export.id, &sink.name);
-    let windows = state.windowing(export_id).filter(|_| sink.withholds);
-    let window = windows.and_then(|it| state.window(export_id, it.sinks.get(name)?.published));
-    let is_paused = state.export(export_id).is_none_or(|it| it.state() == ExportState::Paused);
-    let mut has_all = true;
-    for ((index, shard), upto) in (0..).zip(state.shards_of(export_id)).zip(upto) {
-        let is_published =
-            window.map_or(0, |it| it.upto(index).0) >= *upto && shard.left_out.is_empty();
-        let has = shard.delivered.get(name).map_or(0, |at| at.sequence);
-        if has >= *upto && (windows.is_none() || is_published) {
-            continue;
-        }
-        let failure = shard.sink_failures.get(name).or_else(|| shard.set_aside.get(name));
-        let obstacle = failure
-            .map(String::as_str)
-            .or(is_paused.then_some("the export is paused"))
-            .or(shard.out_of_reach.contains(name).then_some("it does not answer"));
-        if let Some(why) = obstacle {
-            let why = format!("it lacks changes of shard {}, and gets none: {why}", shard.name());
-            return Err(Error::new(ErrorKind::Config, why));
-        }
-        has_all = false;
-    }
-    Ok(has_all.then(|| state.shards_of(export_id).take(upto.len()).cloned().collect()))
+pub(super) async fn until_delivered(run: &Run, sink: &Target, upto: &[u64]) -> Result<Vec<Shard>> {
+    let cut = run.job.spec.window().map_or("", |_| "; `tidegate window cut` may end that wait");
+    run.doing.begin(format!("waits until sink {} has what was captured{cut}", sink.name));
+    sinks::until_has(&run.context.control, run.export.id, (&sink.name, sink.withholds), upto).await
 }
 
 fn parked_keys(state: &State, run: &Run, sink: &Target) -> HashSet<Bytes> {
@@ -164,7 +130,10 @@ fn parked_keys(state: &State, run: &Run, sink: &Target) -> HashSet<Bytes> {
 }
 
 /// Joins the entries of the source, the spool and the sink.
-fn each_key(mut sides: [Sorted<Entry>; 3], mut each: impl FnMut(u128, &Known)) -> Result<()> {
+pub(super) fn each_key(
+    mut sides: [Sorted<Entry>; 3],
+    mut each: impl FnMut(u128, &Known),
+) -> Result<()> {
     let mut known = Known::default();
     while let Some(id) = sides.iter().filter_map(Sorted::peek).min() {
         let Known { source, logged, found } = &mut known;
@@ -287,7 +256,18 @@ impl Notes {
     }
 
     pub(super) fn wants(&self, id: u128, collection: &str, key: &[u8]) -> bool {
-        self.only.as_ref().is_none_or(|only| only.contains(&id)) && self.run.covers(collection, key)
+        self.only.as_ref().is_none_or(|only| only.contains(&id))
+            && self.target().has(key)
+            && self.run.covers(collection, key)
+    }
+
+    pub(super) fn collections(&self) -> BTreeSet<String> {
+        self.collections.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn note_collections(&self, names: &[String]) {
+        let mut all = self.collections.lock().unwrap_or_else(PoisonError::into_inner);
+        all.extend(names.iter().filter(|it| !it.is_empty()).cloned());
     }
 
     pub(super) fn push(&self, entry: &Entry) -> Result<()> {
@@ -309,7 +289,7 @@ impl Notes {
 
 impl OpenNotes {
     /// In a file with this name.
-    async fn new(
+    pub(super) async fn new(
         run: &Arc<Run>,
         target: usize,
         only: Option<Arc<HashSet<u128>>>,
@@ -317,10 +297,30 @@ impl OpenNotes {
     ) -> Result<Self> {
         let path = run.work.join(name);
         let spill = blocking(SYSTEM, move || Spill::open(&path, Vec::new())).await?;
-        Ok(Self(Arc::new(Notes { run: Arc::clone(run), target, only, spill: Some(spill).into() })))
+        Ok(Self(Arc::new(Notes {
+            run: Arc::clone(run),
+            target,
+            only,
+            spill: Some(spill).into(),
+            collections: Mutex::default(),
+        })))
     }
 
-    fn sorted(self) -> Result<Sorted<Entry>> {
+    /// Takes what its sink has of these collections.
+    pub(super) async fn read_sink(
+        &self,
+        shards: &[Shard],
+        collections: BTreeSet<String>,
+    ) -> Result<Coverage> {
+        let (notes, Target { name, back, .. }) = (Arc::clone(&self.0), self.0.target());
+        let (shards, take) =
+            (sinks::positions(shards, name), Box::new(move |row: FoundRow<'_>| notes.take(&row)));
+        Arc::clone(back)
+            .read(Arc::new(Reading { shards, collections, keys: Vec::new(), take }))
+            .await
+    }
+
+    pub(super) fn sorted(self) -> Result<Sorted<Entry>> {
         let spill = self.0.spill().take();
         spill.ok_or_else(|| unfinished(SYSTEM))?.sorted()
     }

@@ -13,11 +13,13 @@ mod judge; // decides whether a key differs
 mod logged; // reads the changes that were captured meanwhile
 mod look; // compares one sink, once
 pub(crate) mod readers; // asks the readers of shards
+mod refill; // what a history lacks of a rewind
 mod repair; // writes what differs
 pub(crate) mod report; // the keys that were found, on disk
 mod run; // one verification, from start to end
 mod scan; // reads the source
 pub(crate) mod schedule; // when and where verifications run
+pub(crate) mod sinks; // opens a sink to read it back
 mod spill; // entries on disk, sorted
 
 use std::collections::BTreeMap;
@@ -97,6 +99,16 @@ impl Verifier {
         let doing = self.doing(export_id);
         let what = doing.what.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (what, doing.rows.load(Ordering::Relaxed))
+    }
+
+    /// Removes the keys that the last verification of this export has left here. False while one runs here.
+    pub(crate) async fn forget_keys(&self, export_id: u64) -> Result<bool> {
+        let control = &self.context.control;
+        let last = control.read(|state| state.export(export_id)?.verification.clone());
+        let Some(last) = last.filter(|it| it.node == control.node().0) else { return Ok(true) };
+        let folder = self.folder(export_id, last.number);
+        Ok(last.ended_ms != 0
+            && blocking(SYSTEM, move || run::remove(&folder)).await.map(|()| true)?)
     }
 
     pub(crate) fn folder(&self, export_id: u64, number: u64) -> PathBuf {

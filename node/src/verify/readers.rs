@@ -15,8 +15,12 @@ const ASKED_MAX: usize = 64;
 const TRIES_MAX: usize = 12;
 
 /// By shard, where its log ends; with `catch_up`, once it has all that the source has committed by now.
-pub(super) async fn ends(context: &Context, shards: &[Shard], catch_up: bool) -> Result<Vec<u64>> {
-    let request = |shard: &Shard| AskReaderRequest { shard: shard.id, catch_up, repairs: None };
+pub(crate) async fn ends(context: &Context, shards: &[Shard], catch_up: bool) -> Result<Vec<u64>> {
+    let request = |shard: &Shard| AskReaderRequest {
+        shard: shard.id,
+        catch_up,
+        ..AskReaderRequest::default()
+    };
     let asked: Vec<_> = shards.iter().map(|shard| ask(context, request(shard))).collect();
     futures::stream::iter(asked).buffered(ASKED_MAX).try_collect().await
 }

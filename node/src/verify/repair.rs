@@ -162,8 +162,8 @@ impl Outbox<'_> {
         };
         let request = AskReaderRequest {
             shard: run.shards[shard].id,
-            catch_up: false,
             repairs: Some(repairs),
+            ..AskReaderRequest::default()
         };
         readers::ask(&run.context, request).await.map(drop)
     }

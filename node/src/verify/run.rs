@@ -8,8 +8,9 @@ use std::time::Duration;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::backoff::Backoff;
 use tidegate_connectors::kit::blocking;
-use tidegate_connectors::sinks::{self, ReadBack, SinkShard};
+use tidegate_connectors::sinks::{ReadBack, remembers};
 use tidegate_connectors::transform::SourceShape;
+use tidegate_proto::is_sampled;
 use tidegate_proto::v1::{
     Comparison, Difference, Export, Scope, Shard, ShardIndexes, VerifyEnd, VerifyOrder, command,
 };
@@ -20,11 +21,10 @@ use super::look::{Look, look};
 use super::readers::{self, is_passing};
 use super::scan::{Scanned, scan};
 use super::spill::failed;
-use super::{Doing, Duty, SYSTEM, Verifier, repair, report};
+use super::{Doing, Duty, SYSTEM, Verifier, refill, repair, report, sinks};
 use crate::capture::{Pace, covers};
 use crate::roles::Context;
 use crate::roles::exports::Job;
-use crate::windows::sink_of;
 
 /// The folder of all files but the report.
 pub(super) const WORK: &str = "work";
@@ -32,6 +32,7 @@ pub(super) const WORK: &str = "work";
 const PATIENCE: Duration = Duration::from_secs(300);
 /// How often it starts over, and how often a sink is tried.
 const TRIES_MAX: u32 = 3;
+const WAITS: &str = "waits for the end of a snapshot, a rewind or a restore";
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What all steps of a verification share.
@@ -57,6 +58,15 @@ pub(super) struct Target {
     pub(super) back: Arc<dyn ReadBack>,
     /// It shows changes only once their window is published.
     pub(super) withholds: bool,
+    /// Of all keys, those that are compared.
+    percent: u32,
+}
+
+impl Target {
+    /// Whether this encoded key is compared.
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        is_sampled(key, self.percent)
+    }
 }
 
 /// Ends once the result is recorded.
@@ -114,7 +124,11 @@ async fn attempt(verifier: &Verifier, duty: Duty, work: PathBuf) -> Result<Verif
     let run = Arc::new(run);
     let mut end = VerifyEnd::default();
     let mut looks = Vec::new();
-    if !run.targets.is_empty() {
+    if run.order.rewind != 0 {
+        for target in 0..run.targets.len() {
+            looks.push(patiently(|| refill::fill(&run, target)).await?.map(|()| Look::default()));
+        }
+    } else if !run.targets.is_empty() {
         let scanned = scan(&run).await?;
         (end.through_ms, looks) = (scanned.through_ms, compare(&run, &scanned).await?);
     }
@@ -126,7 +140,8 @@ async fn attempt(verifier: &Verifier, duty: Duty, work: PathBuf) -> Result<Verif
                 let live = (0..).zip(&run.shards).filter(|(_, it)| !it.has_ended());
                 let indexes = live.map(|(at, _)| at).filter(|at| look.is_equal(*at)).collect();
                 let equal = (name.clone(), ShardIndexes { indexes });
-                end.equal.extend(run.order.scope.is_none().then_some(equal));
+                end.equal
+                    .extend((run.order.scope.is_none() && run.order.percent == 0).then_some(equal));
                 differences.extend(look.differences(name));
                 end.sinks.insert(name.clone(), look.comparison());
             }
@@ -200,9 +215,11 @@ impl Run {
         let (context, doing) = (verifier.context.clone(), verifier.doing(export_id));
         doing.begin("connects");
         let (job, folder) = (context.exports.job(export_id).await?, work.clone());
-        job.source.seen_now().await?;
+        if !context.control.read(|state| state.is_refilling(export_id)) {
+            job.source.seen_now().await?;
+        }
         blocking(SYSTEM, move || std::fs::create_dir_all(folder).map_err(failed)).await?;
-        doing.begin("waits for the snapshot");
+        doing.begin(WAITS);
         let (export, shards) = context.control.until(|state| at_rest(state, export_id)).await?;
         let order =
             export.verification.as_ref().and_then(|it| it.order.clone()).unwrap_or_default();
@@ -238,22 +255,19 @@ impl Run {
             return Ok(None);
         }
         let config = self.job.sink(name)?;
-        if named.is_empty() && !sinks::remembers(&config) {
+        if named.is_empty() && (!remembers(&config) || self.export.shadows.contains_key(name)) {
             return Ok(None);
         }
-        let (shard, settings) = (self.shards[0].name().to_owned(), config.settings());
-        let of = SinkShard { shard, ..sink_of(&self.context.control, &self.export, name) };
-        let schemas: Vec<_> = self.context.control.read(|state| {
-            let all = state.schemas_of(self.export.id);
-            all.map(|schema| self.job.schemas.collection(schema.clone())).collect()
-        });
-        let back = settings.read_back(&of, &schemas).await?;
-        Ok(Some(Target { name: name.to_owned(), back, withholds: settings.withholds() }))
+        let back = sinks::open(&self.context.control, &self.job, &self.export, name).await?;
+        let asked = Some(self.order.percent).filter(|it| *it > 0).unwrap_or(100);
+        let (withholds, percent) =
+            (config.settings().withholds(), asked.min(self.export.percent(name)));
+        Ok(Some(Target { name: name.to_owned(), back, withholds, percent }))
     }
 
     /// By shard, a sequence up to which the log has all that the source has committed by now.
     pub(super) async fn catch_up(&self) -> Result<Vec<u64>> {
-        self.doing.begin("waits for the snapshot");
+        self.doing.begin(WAITS);
         self.context.control.until(|state| at_rest(state, self.export.id)).await?;
         self.doing.begin("waits until capture has caught up with the source");
         readers::ends(&self.context, &self.shards, true).await
@@ -286,10 +300,16 @@ impl Run {
     }
 }
 
-/// The export and its shards, unless rows are still to come, or a shard is being split.
+/// The export and its shards, unless rows or rewound changes are still to come, or a shard is being split
+/// or restored.
 fn at_rest(state: &State, export_id: u64) -> Option<(Export, Vec<Shard>)> {
-    let is_busy = |it: &Shard| !it.has_ended() && (it.has_rows_to_come() || it.splitting);
     let export = state.export(export_id).filter(|it| it.shards > 0)?;
+    let is_rewound =
+        |it: &Shard| export.rewind.iter().any(|rewind| rewind.remaining(it).next().is_some());
+    let is_busy = |it: &Shard| {
+        !it.has_ended()
+            && (it.has_rows_to_come() || it.splitting || !it.ahead.is_empty() || is_rewound(it))
+    };
     let shards = || state.shards_of(export_id);
     (!shards().any(is_busy)).then(|| (export.clone(), shards().cloned().collect()))
 }

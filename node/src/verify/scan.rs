@@ -154,7 +154,9 @@ impl Scan {
             if !at.collections.contains(row.collection) {
                 at.collections.insert(row.collection.to_owned());
             }
-            for (target, spill) in run.targets.iter().zip(&mut *spills) {
+            for (target, spill) in
+                run.targets.iter().zip(&mut *spills).filter(|(it, _)| it.has(row.key))
+            {
                 spill.push(&entry_of(
                     run,
                     &*target.back,
@@ -225,5 +227,5 @@ pub(super) fn entry_of(
         }
     };
     let (id, change) = (back.id(collection, key)?, Some(place));
-    Ok(Entry::new(&FoundRow { id, collection, key, content, change, arrival: (0, 0) }))
+    Ok(Entry::new(&FoundRow { change, ..FoundRow::with_id(id, collection, key, content) }))
 }

@@ -73,7 +73,7 @@ pub(crate) fn start(state: &State, export: &Export, order: VerifyOrder) -> Optio
 }
 
 /// Of the nodes that write the export's sinks, and so reach them, the one with the fewest verifications.
-fn place(state: &State, export: &Export) -> Option<u64> {
+pub(crate) fn place(state: &State, export: &Export) -> Option<u64> {
     let writes =
         |node| state.shards_of(export.id).any(|it| it.writers.values().any(|it| *it == node));
     let running = |node| {

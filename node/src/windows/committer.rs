@@ -149,5 +149,6 @@ fn judge(state: &State, export_id: u64, sink: &str, window: &Window) -> Option<S
         }
     }
     let previous = state.windowing(export_id)?.sinks.get(sink).map_or(0, |it| it.published);
+    due.sample = Some(state.export(export_id)?.percent(sink)).filter(|it| *it < 100);
     (!is_behind).then(|| Step::Publish(Box::new(Due { window: window.clone(), previous, ..due })))
 }

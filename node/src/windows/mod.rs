@@ -72,7 +72,7 @@ fn duties(state: &State, node: NodeId, leads: bool) -> Vec<Duty> {
 pub(crate) fn sink_of(control: &Control, export: &Export, sink: &str) -> SinkShard {
     SinkShard {
         export: export.name.clone(),
-        uid: format!("{}/{}", control.identity().cluster_id, export.id),
+        uid: export.uid(&control.identity().cluster_id),
         shard: String::new(),
         sink: sink.to_owned(),
         epoch: Epoch(0),
@@ -80,7 +80,7 @@ pub(crate) fn sink_of(control: &Control, export: &Export, sink: &str) -> SinkSha
 }
 
 /// What the cluster records of a manifest.
-fn publication(publisher: &dyn Publisher, manifest: &Manifest) -> Publication {
+pub(crate) fn publication(publisher: &dyn Publisher, manifest: &Manifest) -> Publication {
     Publication {
         manifest: publisher.place(manifest.window().number),
         hash: manifest.hash().to_owned(),

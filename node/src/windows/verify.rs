@@ -1,14 +1,12 @@
 //! Compares the record of a window with the spool, and with what each sink has published.
 
-use std::time::Duration;
-
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::sinks::{self, Findings, Manifest, Publisher};
+use tidegate_proto::Frame;
 use tidegate_proto::v1::{
     Check, Counts, Export, Publication, ShardId, Window, WindowEntry, WindowShard,
 };
 use tidegate_proto::window::Counter;
-use tidegate_proto::{Frame, Sequence};
 
 use crate::config::ExportSpec;
 use crate::roles::Context;
@@ -16,8 +14,6 @@ use crate::windows::{publication, sink_of};
 
 /// The most damage that one check names.
 const NAMED_MAX: usize = 20;
-/// The longest wait for a batch.
-const FETCH_WAIT: Duration = Duration::from_secs(10);
 
 /// Reads the windows of one export.
 pub(crate) struct Verifier {
@@ -140,25 +136,14 @@ impl Verifier {
     }
 
     async fn count(&self, shard: ShardId, range: &WindowShard) -> Result<Counts> {
-        let exchange = self.context.exchange.clone().for_feeds();
-        let mut fetch = exchange.fetch(shard, Sequence(range.after)).await?;
-        let (mut counter, mut last) = (Counter::new(Counts::default(), 0), range.after);
-        while last < range.upto {
-            let silent = |_| {
-                Error::new(
-                    ErrorKind::Unavailable,
-                    format!("the spool of shard {} does not answer", range.name),
-                )
-            };
-            let fetched =
-                tokio::time::timeout(FETCH_WAIT, fetch.next()).await.map_err(silent)??;
-            last = fetched.frames.last().map_or(last, |frame| frame.last().0);
+        let mut frames = self.context.exchange.frames(shard, range.after..range.upto);
+        let mut counter = Counter::new(Counts::default(), 0);
+        while let Some(frames) = frames.next().await? {
             let is_in = |it: &&Frame| it.first().0 > range.after && it.last().0 <= range.upto;
-            for frame in fetched.frames.iter().filter(is_in) {
+            for frame in frames.iter().filter(is_in) {
                 counter.add_batch(frame.first(), &frame.decode()?)?;
                 tokio::task::yield_now().await;
             }
-            fetch.acknowledge(Sequence(last));
         }
         Ok(counter.finish())
     }

@@ -196,7 +196,7 @@ fn mark(shard: &Shard, cut: u64) -> Option<&CutMark> {
 
 /// Whether it will capture nothing more.
 fn is_finished(shard: &Shard) -> bool {
-    progress(shard).is_some_and(|it| it.ended) && !shard.has_rows_to_come()
+    shard.has_ended() && !shard.has_rows_to_come()
 }
 
 /// The first window has all rows. A key's changes must be cut in its parent or in a child, not both.
@@ -207,6 +207,8 @@ fn delays_cuts(shard: &Shard) -> Option<String> {
         "has not begun"
     } else if shard.round == 0 && shard.has_rows_to_come() {
         "is in its first snapshot"
+    } else if !shard.ahead.is_empty() {
+        "is being restored"
     } else if shard.splitting && !is_finished(shard) {
         "is being split"
     } else {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_proto::v1::{
-    Export, ExportDelete, ExportPut, ExportSetRate, ExportSetState, ExportState, Outcome, SinkRef,
+    Export, ExportDelete, ExportPut, ExportSetRate, ExportSetState, ExportState, Outcome,
 };
 
 use super::outcome::{Verdict, conflict, created, done, exists, invalid, not_found};
@@ -25,8 +25,10 @@ impl State {
         export.windowing = carried_over(known, &export, has_windows);
         assert!(export.version == at.index, "a version is the index that made it");
         let id = export.id;
+        let widened = known.map(|known| widened(known, &export)).transpose()?;
         self.forget_sinks(&export);
         self.exports.insert(id, export);
+        self.fill_widened(id, &widened.unwrap_or_default());
         self.touch(Row::Export(id));
         self.clear_failures(id);
         Ok(created(at.index))
@@ -70,6 +72,7 @@ impl State {
         self.touch(Row::Export(id));
         self.delete_letters(id, |_| true);
         self.delete_subscriptions(id);
+        self.delete_erasures(id);
         self.delete_shards(id);
         self.delete_schemas(id);
         self.forget_windows(id, u64::MAX, &BTreeSet::new());
@@ -104,6 +107,19 @@ fn check(command: &ExportPut) -> Result<(), Outcome> {
     Ok(())
 }
 
+/// The sinks that get more keys than before. Fails if one gets fewer.
+fn widened(before: &Export, after: &Export) -> Result<Vec<String>, Outcome> {
+    let stayed = after.sinks.iter().filter(|it| before.sinks.contains(it)).map(|it| &it.name);
+    if let Some(name) = stayed.clone().find(|it| after.percent(it) < before.percent(it)) {
+        return Err(invalid(format!(
+            "sink {name:?} has {} % of all keys, and those that it no longer got would go stale; for a \
+             smaller sample, add a sink with another name and location",
+            before.percent(name)
+        )));
+    }
+    Ok(stayed.filter(|it| after.percent(it) > before.percent(it)).cloned().collect())
+}
+
 pub(super) fn has_sink(export: &Export, name: &str) -> bool {
     export.sinks.iter().any(|sink| sink.name == name)
 }
@@ -126,6 +142,9 @@ fn new_export(at: At, command: ExportPut) -> Export {
         letters: 0,
         verification: None,
         verified: BTreeMap::new(),
+        origin: String::new(),
+        rewind: None,
+        shadows: command.shadows,
     }
 }
 
@@ -149,10 +168,10 @@ fn updated(known: &Export, at: At, command: ExportPut) -> Result<Export, Outcome
             known.name, known.source_kind, command.source_kind
         )));
     }
-    let sinks: Vec<SinkRef> = command.sinks;
+    let ExportPut { spec, sinks, shadows, .. } = command;
     // Other transforms or another location would make that untrue.
     let verified = BTreeMap::new();
-    Ok(Export { spec: command.spec, version: at.index, sinks, verified, ..known.clone() })
+    Ok(Export { spec, version: at.index, sinks, shadows, verified, ..known.clone() })
 }
 
 fn no_export(name: &str) -> Outcome {

@@ -16,7 +16,7 @@ use super::outcome::{Verdict, conflict, done, invalid};
 use crate::keys::Row;
 
 /// The highest level this build knows.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = 10;
 
 /// The level at which the audit trail began.
 pub(super) const AUDIT: u32 = 5;
@@ -25,6 +25,7 @@ pub(super) const AUDIT: u32 = 5;
 const RELEASED: u32 = 3;
 
 /// The level that a node must have to know a command.
+#[expect(clippy::too_many_lines, reason = "each command is named, so that a new one must be too")]
 pub(super) fn needed(kind: &Kind) -> u32 {
     match kind {
         Kind::NodeUp(_)
@@ -66,6 +67,14 @@ pub(super) fn needed(kind: &Kind) -> u32 {
         | Kind::SubscriptionReport(_)
         | Kind::SubscriptionReset(_)
         | Kind::SubscriptionDelete(_) => 8,
+        Kind::VerifyStart(start) if start.order.as_ref().is_some_and(|it| it.percent > 0) => 10,
+        Kind::SinkRejoin(rejoin) if rejoin.lane => 10,
+        Kind::ExportRestore(_)
+        | Kind::SinksReached(_)
+        | Kind::RewindStart(_)
+        | Kind::RewindCancel(_)
+        | Kind::ErasureStart(_)
+        | Kind::ErasureStep(_) => 10,
         Kind::VerifyStart(_) | Kind::VerifyMove(_) | Kind::VerifyEnd(_) => 9,
         Kind::ExportPut(put) => put.level.max(u32::from(put.parks) * 8),
         // From then on, no node goes back.

@@ -10,12 +10,15 @@ mod checkpoints;
 mod cluster;
 mod copies;
 mod cuts;
+mod erasures;
 mod exports;
 mod gaps;
 mod letters;
 mod level;
 mod nodes;
 mod outcome;
+mod restores;
+mod rewinds;
 mod rows;
 mod schemas;
 mod shards;
@@ -29,8 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_proto::v1::command::Kind;
 use tidegate_proto::v1::{
-    AuditEntry, Cluster, Command, DeadLetter, Export, Gap, Grant, ManyOutcomes, Node, Outcome,
-    Schema, Shard, ShardId, Subscription, WindowEntry,
+    AuditEntry, Cluster, Command, DeadLetter, Erasure, Export, Gap, Grant, ManyOutcomes, Node,
+    Outcome, Schema, Shard, ShardId, Subscription, WindowEntry,
 };
 
 pub use self::level::LEVEL;
@@ -55,6 +58,8 @@ pub struct State {
     letters: BTreeMap<(ShardId, u64), DeadLetter>,
     /// By export and id.
     subscriptions: BTreeMap<(u64, u64), Subscription>,
+    /// By export and number.
+    erasures: BTreeMap<(u64, u64), Erasure>,
     /// Rows that differ from those on disk.
     dirty: BTreeSet<Row>,
     /// More than checkpoints changed since this was last reset.
@@ -134,6 +139,7 @@ impl State {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one line for each command")]
     fn decide(&mut self, at: At, kind: Kind) -> outcome::Verdict {
         match kind {
             Kind::ClusterCreate(command) => self.create_cluster(at, command),
@@ -189,6 +195,12 @@ impl State {
             Kind::VerifyStart(command) => self.start_verification(at, command),
             Kind::VerifyMove(command) => self.move_verification(&command),
             Kind::VerifyEnd(command) => self.end_verification(at, command),
+            Kind::ExportRestore(command) => self.restore_export(at, command),
+            Kind::SinksReached(command) => self.reach_sinks(at, &command),
+            Kind::RewindStart(command) => self.start_rewind(at, command),
+            Kind::RewindCancel(command) => self.cancel_rewind(at, &command),
+            Kind::ErasureStart(command) => self.start_erasure(at, command),
+            Kind::ErasureStep(command) => self.advance_erasures(at, &command),
             Kind::Many(_) | Kind::Audited(_) => Err(outcome::invalid("commands are not nested")),
         }
     }

@@ -38,11 +38,13 @@ impl State {
         let letters = self.letters.keys().map(|(shard, number)| Row::Letter(*shard, *number));
         let subscriptions =
             self.subscriptions.keys().map(|(export, id)| Row::Subscription(*export, *id));
+        let erasures = self.erasures.keys().map(|(export, number)| Row::Erasure(*export, *number));
         all.chain(audit)
             .chain(schemas)
             .chain(windows)
             .chain(letters)
             .chain(subscriptions)
+            .chain(erasures)
             .filter_map(|row| self.encode(row).map(|body| (row, body)))
     }
 
@@ -63,6 +65,9 @@ impl State {
             Row::Subscription(export, id) => {
                 self.subscriptions.get(&(export, id)).map(Message::encode_to_vec)
             }
+            Row::Erasure(id, number) => {
+                self.erasures.get(&(id, number)).map(Message::encode_to_vec)
+            }
             Row::Grant(id) => self.grants.get(&id).map(Message::encode_to_vec),
             Row::Audit(number) => self.audit.get(&number).map(Message::encode_to_vec),
             Row::Schema(id, number) => self.schemas.get(&(id, number)).map(Message::encode_to_vec),
@@ -82,6 +87,9 @@ impl State {
             }
             Row::Subscription(export, id) => {
                 self.subscriptions.insert((export, id), Message::decode(body)?);
+            }
+            Row::Erasure(id, number) => {
+                self.erasures.insert((id, number), Message::decode(body)?);
             }
             Row::Grant(id) => drop(self.grants.insert(id, Message::decode(body)?)),
             Row::Audit(number) => drop(self.audit.insert(number, Message::decode(body)?)),

@@ -69,6 +69,8 @@ impl State {
     pub(super) fn split_shard(&mut self, command: SplitShard) -> Verdict {
         self.check_no_letters(command.shard.unwrap_or_default())?;
         let id = command.shard.unwrap_or_default();
+        self.check_not_rewinding(id.export_id)?;
+        self.check_restored(id.export_id)?;
         let shard = self.shards.get(&id).ok_or_else(|| no_shard(id))?;
         if !owns(shard, command.epoch) {
             return Err(fenced(id, shard.epoch));
@@ -283,6 +285,7 @@ impl State {
                 shard.left_out.remove(name);
                 shard.replayed.remove(name);
                 shard.out_of_reach.retain(|sink| sink != name);
+                shard.ahead.iter_mut().for_each(|it| it.sinks.retain(|sink| sink != name));
             }
             self.dirty.insert(Row::Shard(*id));
         }

@@ -14,7 +14,7 @@ use tidegate_proto::v1::{
 
 use super::copies::start_epoch;
 use super::outcome::{Verdict, done, not_found};
-use super::snapshots::{has_ended, request_for_sink};
+use super::snapshots::{has_ended, request_for_sink, request_in_lane};
 use super::{At, State};
 use crate::keys::Row;
 
@@ -22,14 +22,15 @@ use crate::keys::Row;
 struct IncompleteSink<'a> {
     sink: &'a str,
     has: Checkpoint,
-    /// Whether rows are read again for it.
-    rows: bool,
+    /// Requests the round whose rows fill it; `None` if none are read again.
+    rows: Option<fn(&mut Shard) -> u32>,
 }
 
 impl State {
     pub(super) fn rejoin_sink(&mut self, at: At, command: SinkRejoin) -> Verdict {
         let id = command.shard.unwrap_or_default();
-        let SinkRejoin { sink, has, lacks, rows, epoch, .. } = command;
+        let SinkRejoin { sink, has, lacks, rows, lane, epoch, .. } = command;
+        let rows = rows.then_some(if lane { request_in_lane } else { request_for_sink } as _);
         let shard = self.fenced_shard(id, epoch)?;
         if !shard.writers.contains_key(&sink) {
             return Err(not_written(id, &sink));
@@ -83,6 +84,21 @@ impl State {
         }
     }
 
+    /// These sinks get more keys than before: rows bring those.
+    pub(super) fn fill_widened(&mut self, export_id: u64, sinks: &[String]) {
+        let begun = self.shards_of(export_id).filter(|it| it.anchor.is_some() && !has_ended(it));
+        for id in Vec::from_iter(begun.filter_map(|it| it.id).filter(|_| !sinks.is_empty())) {
+            let Some(shard) = self.shards.get_mut(&id) else { continue };
+            for sink in sinks {
+                let joined = shard.joined.entry(sink.clone()).or_default();
+                (joined.until, joined.lacks) = (0, true);
+            }
+            fill_in_lane(shard);
+            // A writer with the old sample must not take those rows.
+            self.begin_next_epoch(id);
+        }
+    }
+
     /// Lets a sink continue after what is captured by now.
     fn join(&mut self, at: At, id: ShardId, incomplete: IncompleteSink<'_>) {
         let IncompleteSink { sink, has, rows } = incomplete;
@@ -95,7 +111,7 @@ impl State {
         let had = if had > 0 { had } else { has.sequence };
         let after = captured.sequence;
         // The rows of a shard that has ended are read from its successors.
-        let round = if rows && !has_ended(shard) { request_for_sink(shard) } else { 0 };
+        let round = rows.filter(|_| !has_ended(shard)).map_or(0, |request| request(shard));
         let joined = Joined { after, had, round, ..Joined::default() };
         shard.joined.insert(sink.to_owned(), joined);
         shard.set_aside.remove(sink);
@@ -174,6 +190,12 @@ pub(super) fn fill_sinks(shard: &mut Shard) {
     for joined in shard.joined.values_mut().filter(|it| waits_for_rows(it) || it.lacks) {
         (joined.round, joined.lacks) = (shard.round, false);
     }
+}
+
+/// Has all rows read for the sinks that lack some.
+pub(super) fn fill_in_lane(shard: &mut Shard) {
+    request_in_lane(shard);
+    fill_sinks(shard);
 }
 
 /// The snapshot under way was canceled: the sinks that waited for it lack rows.

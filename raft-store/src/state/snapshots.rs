@@ -31,7 +31,7 @@ pub(super) fn request_snapshot(shard: &mut Shard) -> u32 {
 pub(super) fn request(shard: &mut Shard, scope: Option<Scope>) -> u32 {
     shard.round = shard.round.saturating_add(1);
     shard.canceled = false;
-    (shard.sweeps, shard.repeats) = (false, false);
+    (shard.sweeps, shard.repeats, shard.lane) = (false, false, false);
     if scope.is_none() {
         fill_sinks(shard);
     }
@@ -43,10 +43,18 @@ pub(super) fn request(shard: &mut Shard, scope: Option<Scope>) -> u32 {
 /// one. Returns its round.
 pub(super) fn request_for_sink(shard: &mut Shard) -> u32 {
     let begun = progress(shard).is_some_and(|it| it.round >= shard.round);
-    match begun || shard.round == 0 || shard.canceled || shard.scope.is_some() {
+    match begun || shard.round == 0 || shard.canceled || shard.scope.is_some() || shard.lane {
         true => request_snapshot(shard),
         false => shard.round,
     }
+}
+
+/// As [`request_for_sink`], but other sinks get the rows only if they wait for a round themselves.
+pub(super) fn request_in_lane(shard: &mut Shard) -> u32 {
+    let is_own = shard.lane || !shard.has_rows_to_come();
+    let round = request_for_sink(shard);
+    shard.lane = is_own;
+    round
 }
 
 impl State {
@@ -68,7 +76,7 @@ impl State {
         }
         for id in ids {
             let shard = self.shards.get_mut(&id).ok_or_else(|| no_shard(id))?;
-            if progress(shard).is_some_and(|it| it.ended) {
+            if shard.has_ended() {
                 continue;
             }
             request(shard, command.scope.clone());

@@ -63,6 +63,13 @@ impl State {
             return Err(conflict("the verification has moved, or the export has changed"));
         }
         let (ended_ms, held) = (at.ms.max(1), Vec::new());
+        if let Some(rewind) = running.order.as_ref().map(|it| it.rewind).filter(|it| *it != 0) {
+            let why =
+                format!("it was rewind {rewind}, which compares histories only with the spool");
+            *running = Verification { ended_ms, error: why, held, ..running.clone() };
+            self.end_refill(export_id, &error, &sinks);
+            return Ok(done());
+        }
         *running = Verification { ended_ms, error, sinks, through_ms, held, ..running.clone() };
         let Some(export) = self.exports.get_mut(&export_id) else { return Ok(done()) };
         for (sink, shards) in equal {

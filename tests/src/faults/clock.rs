@@ -1,13 +1,13 @@
 //! A node whose wall clock is an hour off and jumps.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tonic::async_trait;
 
 use super::{Arena, Fault};
-use crate::{Outcome, faketime};
+use crate::Outcome;
+use crate::clock::Clock;
 
 /// How far it is off, in seconds, and how much of that must be observed, in milliseconds.
 const STEP_SECONDS: i64 = 3600;
@@ -19,7 +19,7 @@ pub(super) struct WrongClock {
     pick: usize,
     duration: Duration,
     node: usize,
-    file: PathBuf,
+    clock: Clock,
     /// The node's normal environment.
     before: Vec<(String, OsString)>,
     ahead_ms: i64,
@@ -32,18 +32,11 @@ impl WrongClock {
             pick,
             duration,
             node: 0,
-            file: PathBuf::new(),
+            clock: Clock::default(),
             before: Vec::new(),
             ahead_ms: 0,
             behind_ms: 0,
         }
-    }
-
-    fn set_offset(&self, seconds: i64) -> Outcome<()> {
-        // Replaced atomically: the node may read it at any time.
-        let new = self.file.with_extension("new");
-        std::fs::write(&new, format!("{seconds:+}\n"))?;
-        Ok(std::fs::rename(new, &self.file)?)
     }
 
     fn skew_ms(&self, arena: &Arena) -> i64 {
@@ -59,22 +52,16 @@ impl Fault for WrongClock {
     }
 
     async fn inject(&mut self, arena: &mut Arena) -> Outcome<String> {
-        let library = faketime::library()?;
         self.node = self.pick % arena.world.size();
-        self.file = arena.world.cluster.folder().join(format!("clock{}", self.node));
-        self.set_offset(STEP_SECONDS)?;
+        self.clock = Clock(arena.world.cluster.folder().join(format!("clock{}", self.node)));
+        self.clock.set(STEP_SECONDS)?;
         let node = self.node;
         arena.world.cluster.kill(node).await;
         let environment = &mut arena.world.cluster.setup(node).environment;
         self.before.clone_from(environment);
         // A library that is normally preloaded is left out for the time being.
         environment.retain(|(name, _)| name != "LD_PRELOAD");
-        environment.extend([
-            ("LD_PRELOAD".to_owned(), library.into()),
-            ("FAKETIME_TIMESTAMP_FILE".to_owned(), self.file.clone().into()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC".to_owned(), "1".into()),
-            ("FAKETIME_CACHE_DURATION".to_owned(), "1".into()),
-        ]);
+        environment.extend(self.clock.environment()?);
         arena.world.cluster.start_node(node);
         arena
             .until("a node is an hour ahead", |it| {
@@ -84,15 +71,13 @@ impl Fault for WrongClock {
             .await?;
         self.ahead_ms = self.skew_ms(arena);
         arena.until_healthy().await?;
-        self.set_offset(-STEP_SECONDS)?;
+        self.clock.set(-STEP_SECONDS)?;
         Ok(format!("node{node} is an hour ahead, then an hour behind for {:?}", self.duration))
     }
 
     async fn heal(&mut self, arena: &mut Arena) -> Outcome<()> {
         self.behind_ms = self.skew_ms(arena);
-        let process = arena.world.cluster.pid(self.node);
         arena.world.cluster.kill(self.node).await;
-        faketime::clean(process);
         arena.world.cluster.setup(self.node).environment.clone_from(&self.before);
         arena.world.cluster.start_node(self.node);
         Ok(())

@@ -47,7 +47,9 @@ fn rows_are_for_readers(operator: &Caller<'_>, reader_of_orders: &Caller<'_>) {
     let file = operator.cluster.folder().join("export.toml");
     let trial = ["transform", "try", "-f", file.to_str().unwrap()];
     operator.succeeds(&["dlq", "list", "other"]);
-    for command in [&["dlq", "show", "other", "1"][..], &["dlq", "export", "other"], &trial] {
+    let others: [&[&str]; 3] =
+        [&["dlq", "show", "other", "1"], &["dlq", "export", "other"], &["trace", "other", "k"]];
+    for command in others.into_iter().chain([&trial[..]]) {
         operator.is_refused(command, "may not read the feed");
     }
     reader_of_orders.succeeds(&["dlq", "export", "orders"]);

@@ -122,7 +122,9 @@ pub(crate) fn jsonl_lines(folder: &Path) -> Vec<Value> {
 
 /// From the lines of a feed, or the like.
 pub(crate) fn of_lines(lines: impl IntoIterator<Item = Value>) -> History {
-    let changes = lines.into_iter().filter(|line| line["operation"] != "gap");
+    let changes = lines
+        .into_iter()
+        .filter(|line| line["operation"] != "gap" && line["operation"] != "erased");
     history(changes.map(|line| (line["key"].clone(), line["document"].clone())))
 }
 

@@ -3,11 +3,8 @@
 //! Every file and answer is searched, also within what is compressed. A value that is not hidden must be
 //! found by the same search, in every place that has rows.
 
-use std::collections::BTreeSet;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use memchr::memmem;
 use mongodb::bson::{Document, doc};
 use tidegate_tests::cluster::{Cluster, machine_lock};
 use tidegate_tests::mongodb_server::{Mongodb, NEWEST};
@@ -17,40 +14,18 @@ use crate::every_sink::{
     COLLECTION, EXPORT, EverySink, HISTORIES, STATES, TOPIC, jsonl, last, settle,
 };
 use crate::followed::changes;
-use crate::stage::{hex, run_ok};
+use crate::search::search;
+use crate::stage::run_ok;
 use crate::windows::all_files;
 
 /// In every value and key that is hidden, and in some that are not.
 const HIDDEN: &str = "Zq7hidden";
 const OPEN: &str = "Zq7open";
-const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 const SECRET: &str = "secret = 'sixteen characters or more'";
-
-/// Which of [`HIDDEN`] and [`OPEN`] are in `bytes`: as text, in hexadecimal digits, or in a frame of zstd.
-fn search(bytes: &[u8]) -> BTreeSet<&'static str> {
-    let has = |word: &&str| {
-        [word, &hex(word.as_bytes())[..]]
-            .iter()
-            .any(|it| memmem::find(bytes, it.as_bytes()).is_some())
-    };
-    let mut found: BTreeSet<_> = [HIDDEN, OPEN].into_iter().filter(has).collect();
-    for at in memmem::find_iter(bytes, &ZSTD) {
-        let mut unpacked = Vec::new();
-        // What comes before an error counts too.
-        drop(
-            zstd::Decoder::with_buffer(&bytes[at..])
-                .unwrap()
-                .single_frame()
-                .read_to_end(&mut unpacked),
-        );
-        found.extend(search(&unpacked));
-    }
-    found
-}
 
 /// Returns whether it has [`OPEN`].
 fn assert_hidden(place: &str, bytes: &[u8]) -> bool {
-    let found = search(bytes);
+    let found = search(bytes, &[HIDDEN, OPEN]);
     assert!(!found.contains(HIDDEN), "{place} has a hidden value");
     found.contains(OPEN)
 }
@@ -135,7 +110,7 @@ async fn assert_answers_hide(cluster: &Cluster) {
         assert_hidden("/metrics", cluster.http_get(number, "/metrics").await.unwrap().as_bytes());
     }
     let revealed = cluster.cli(&["transform", "try", "-f", file, "--reveal"]);
-    assert!(search(&revealed.stdout).contains(HIDDEN));
+    assert!(search(&revealed.stdout, &[HIDDEN]).contains(HIDDEN));
 }
 
 /// Waits until `files` has so many rows of Redis, each with a masked email and what is derived.

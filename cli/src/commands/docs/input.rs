@@ -16,12 +16,12 @@ const SIGNATURE_BYTES: usize = 4;
 
 /// A file, or standard input.
 #[derive(Clone, Debug)]
-pub(super) struct Input {
+pub(crate) struct Input {
     path: PathBuf,
 }
 
 impl Input {
-    pub(super) fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         Self { path }
     }
 
@@ -37,7 +37,7 @@ impl Input {
     }
 
     /// Opens it as text. `bar` counts the bytes read from the file.
-    pub(super) fn open(&self, bar: &ProgressBar) -> Result<Box<dyn BufRead + Send>> {
+    pub(crate) fn open(&self, bar: &ProgressBar) -> Result<Box<dyn BufRead + Send>> {
         let fail = |error| Failure::usage(format!("cannot open {}: {error}", self.path.display()));
         let file: Box<dyn Read + Send> = if self.is_standard() {
             Box::new(io::stdin())

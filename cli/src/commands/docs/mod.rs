@@ -16,6 +16,7 @@ mod store;
 mod writes;
 
 pub use self::documents::read_file_of_documents;
+pub(super) use self::input::Input;
 
 use std::path::PathBuf;
 

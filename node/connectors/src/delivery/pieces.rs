@@ -1,5 +1,5 @@
-//! Takes a frame apart where some of its changes stand for others: copies of dead letters, repairs, and
-//! changes that newer transforms can mend.
+//! Takes a frame apart where some of its changes stand for others: copies of dead letters, repairs,
+//! rewinds, and changes that newer transforms can mend.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,7 +8,7 @@ use tidegate_proto::{Codec, Frame, Sequence, Stamp};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::blocking;
-use crate::sinks::SinkBatch;
+use crate::sinks::{Rewound, SinkBatch};
 use crate::transform::{SourceShape, Transformer, Transforms};
 
 /// Changes that follow each other in the log.
@@ -62,6 +62,9 @@ impl Mender {
 
     /// `batch` is the content of `frame`.
     pub(super) async fn pieces(&self, frame: &Frame, batch: ChangeBatch) -> Result<Vec<Piece>> {
+        if !batch.is_for(&self.sink) {
+            return Ok(Vec::new());
+        }
         if !batch.letters && !batch.changes.iter().any(|change| self.may_mend(&batch, change)) {
             return Ok(vec![Piece { batch: SinkBatch::new(frame, batch)?, letter: None }]);
         }
@@ -80,7 +83,8 @@ impl Mender {
         for run in batch.changes.chunk_by(|one, two| is_plain(one) && is_plain(two)) {
             let from = next;
             next += run.len();
-            let is_own = |it: &&Letter| (it.replay || it.repair) && it.sink == self.sink;
+            let is_own =
+                |it: &&Letter| (it.replay || it.repair || it.rewind > 0) && it.sink == self.sink;
             let letter = run[0].letter().filter(is_own);
             if batch.letters && letter.is_none() {
                 continue;
@@ -96,11 +100,20 @@ impl Mender {
                 content.schemas =
                     content.collections.iter().map(|it| version_of(batch, it)).collect();
             }
-            (content.captured_ms, content.clock) = (batch.captured_ms, batch.clock + from as u64);
-            let letter = letter.filter(|it| it.replay).map(|_| own.first().0);
+            let rewound = letter.filter(|it| it.rewind > 0).map(|it| Rewound {
+                rewind: it.rewind,
+                original: it.original,
+                refill: it.refill,
+            });
+            if rewound.is_none() {
+                (content.captured_ms, content.clock) =
+                    (batch.captured_ms, batch.clock + from as u64);
+            }
+            let mut batch = SinkBatch::new(&own, content)?.moved(frame.epoch(), place);
+            batch.rewound = rewound;
             pieces.push(Piece {
-                batch: SinkBatch::new(&own, content)?.moved(frame.epoch(), place),
-                letter,
+                batch,
+                letter: letter.filter(|it| it.replay).map(|_| own.first().0),
             });
         }
         Ok(pieces)

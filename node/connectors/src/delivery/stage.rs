@@ -1,7 +1,9 @@
-//! Transformations of changes, between the log and all sinks of an export.
+//! Transformations of changes, between the log and a sink.
 
 use std::fmt::Debug;
 use std::sync::Arc;
+
+use tidegate_proto::is_sampled;
 
 use crate::error::Result;
 use crate::sinks::SinkBatch;
@@ -32,5 +34,20 @@ impl Stages {
     /// Runs all stages on `batch`.
     pub(super) fn apply(&self, batch: SinkBatch) -> Result<SinkBatch> {
         self.0.iter().try_fold(batch, |batch, stage| stage.apply(batch))
+    }
+}
+
+/// Keeps the changes of this percentage of all keys, and marks.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample(pub u32);
+
+impl Stage for Sample {
+    fn apply(&self, mut batch: SinkBatch) -> Result<SinkBatch> {
+        let changes = batch.batch.changes.iter();
+        let kept = Vec::from_iter(
+            changes.map(|it| !it.operation().is_of_key() || is_sampled(&it.key, self.0)),
+        );
+        batch.retain(|index| kept[index]);
+        Ok(batch)
     }
 }

@@ -24,6 +24,17 @@ pub struct SinkBatch {
     /// By the index of their collection; empty unless the sink needs them.
     schemas: Arc<[Arc<Collection>]>,
     memory_bytes: u64,
+    /// Set if its only change is delivered by a rewind.
+    pub(crate) rewound: Option<Rewound>,
+}
+
+/// See the fields of `Letter`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rewound {
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "only records say so"))]
+    pub(crate) rewind: u64,
+    pub(crate) original: u64,
+    pub(crate) refill: bool,
 }
 
 /// Approximate memory, in bytes, of the changes of `frame` once it is decoded.
@@ -77,7 +88,15 @@ impl SinkBatch {
         batch.changes.shrink_to_fit();
         let (batch, epoch) = (Arc::new(batch), frame.epoch());
         let (places, memory_bytes) = (Places::Dense(first), memory_of(frame));
-        Ok(Self { batch, epoch, first, places, schemas: Arc::default(), memory_bytes })
+        Ok(Self {
+            batch,
+            epoch,
+            first,
+            places,
+            schemas: Arc::default(),
+            memory_bytes,
+            rewound: None,
+        })
     }
 
     /// The same changes, as if they had been captured at another place. Call this before any is dropped.
@@ -126,6 +145,13 @@ impl SinkBatch {
     #[must_use]
     pub fn place(&self, index: usize) -> ChangeId {
         self.places.of(index)
+    }
+
+    /// The sequence that a target shows for the change at `place`: that place, unless it fills a hole in a
+    /// history.
+    #[must_use]
+    pub fn shown(&self, place: ChangeId) -> u64 {
+        self.rewound.filter(|it| it.refill).map_or(place.sequence, |it| it.original)
     }
 
     /// The hybrid clock when the change at `index` was captured.

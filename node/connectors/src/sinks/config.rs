@@ -10,7 +10,9 @@ use tonic::async_trait;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit;
 use crate::schema::Collection;
-use crate::sinks::{Opened, Publisher, ReadBack, SinkShard, Surroundings, Wanted};
+use crate::sinks::{
+    Erasing, Opened, Publisher, ReadBack, Remains, SinkShard, Surroundings, Wanted,
+};
 
 inventory::collect!(SinkKind);
 
@@ -25,6 +27,19 @@ pub(super) struct SinkKind {
     /// Reads and checks its settings, without contacting any other system. The text names the table
     /// in errors.
     pub(super) read: fn(&str, toml::Table) -> Result<SinkConfig>,
+}
+
+/// What a target makes of changes. Decides what a rewind and an erasure do there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetKind {
+    /// One row for each key.
+    Table,
+    /// Each change once; their sequences are their order.
+    History,
+    /// Changes in the order in which they were written.
+    Topic,
+    /// A history whose files never change.
+    Archive,
 }
 
 /// The operations of a configured sink.
@@ -95,6 +110,22 @@ pub trait SinkSettings: Debug + Send + Sync {
         _schemas: &[Collection],
     ) -> Result<Arc<dyn ReadBack>> {
         Err(Error::new(ErrorKind::Config, "this sink cannot be read back"))
+    }
+
+    /// What its target makes of changes.
+    fn target_kind(&self) -> TargetKind {
+        TargetKind::Topic
+    }
+
+    /// Whether the sink was ever opened for this shard. Changes nothing.
+    async fn knows(&self, _shard: &SinkShard) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Removes changes of deleted keys, beside its writers. Called until it returns `None` and readers find
+    /// none of them, also after any failure. `of` is as for [`SinkSettings::read_back`].
+    async fn erase(&self, _of: &SinkShard, _erasing: Erasing) -> Result<Option<Remains>> {
+        Ok(None)
     }
 
     /// Whether it hides changes until their window is published. It then cannot go on without windows.

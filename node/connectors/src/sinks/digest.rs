@@ -63,6 +63,12 @@ pub(super) fn key_of(text: &[u8]) -> Option<Key> {
     (key.to_string().as_bytes() == text).then_some(key)
 }
 
+/// The keys that a person may mean by `name`: that text, and what it is as JSON.
+#[must_use]
+pub fn keys_named(name: &str) -> Vec<Key> {
+    Key::string(name).ok().into_iter().chain(key_of(name.as_bytes())).collect()
+}
+
 /// The text of a JSON string.
 pub(super) fn string(json: &[u8]) -> Option<Cow<'_, str>> {
     let inner = json.strip_prefix(b"\"")?.strip_suffix(b"\"")?;

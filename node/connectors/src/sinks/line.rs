@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
 use crate::sinks::digest::Members;
 use crate::sinks::json::{ExtendedJson, layouts, write_details, write_document, write_transform};
-use crate::sinks::{ChangeId, Content, SinkBatch, SinkShard};
+use crate::sinks::{Content, SinkBatch, SinkShard};
 
 /// Writes the changes of one batch.
 pub(super) struct LineWriter<'a> {
@@ -45,11 +45,11 @@ impl<'a> LineWriter<'a> {
         out: &mut Vec<u8>,
     ) -> Result<()> {
         let (decoded, change) = (&self.batch.batch, &self.batch.batch.changes[index]);
-        let ChangeId { sequence, part } = self.batch.place(index);
+        let place = self.batch.place(index);
         out.extend_from_slice(&self.head);
-        push_number(sequence, field("sequence", out));
-        if part > 0 {
-            push_number(part, field("part", out));
+        push_number(self.batch.shown(place), field("sequence", out));
+        if place.part > 0 {
+            push_number(place.part, field("part", out));
         }
         write_string(operation_name(change.operation())?, field("operation", out));
         write_string(decoded.collection(change)?, field("collection", out));

@@ -41,6 +41,8 @@ struct Body {
     without: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     parked: BTreeMap<String, Vec<u64>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sample: Option<u32>,
     summary: String,
     /// Depends on the kind of sink.
     content: serde_json::Value,
@@ -61,6 +63,7 @@ impl Manifest {
             previous: due.previous,
             without: due.without.clone(),
             parked: due.parked.clone(),
+            sample: due.sample,
             summary,
             content: serde_json::to_value(content).expect("all keys are text"),
         };
@@ -125,6 +128,12 @@ impl Manifest {
     #[must_use]
     pub fn parked(&self) -> &BTreeMap<String, Vec<u64>> {
         &self.body.parked
+    }
+
+    /// See [`Due::sample`].
+    #[must_use]
+    pub fn sample(&self) -> Option<u32> {
+        self.body.sample
     }
 
     /// What was published, in words.

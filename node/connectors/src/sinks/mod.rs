@@ -14,6 +14,7 @@ pub(crate) mod contract;
 #[cfg(feature = "delta")]
 mod delta;
 mod digest;
+mod erasing;
 mod json;
 #[cfg(feature = "jsonl")]
 mod jsonl;
@@ -44,14 +45,17 @@ use tidegate_proto::v1::Progress;
 use tidegate_proto::{Epoch, Sequence};
 use tonic::async_trait;
 
+pub(crate) use self::batch::Rewound;
 pub use self::batch::{ChangeId, SinkBatch, key_hash, memory_of};
 pub use self::config::{
-    SinkConfig, SinkSettings, SinkSpec, admits, answers, check, location_settings, open, parse,
-    remembers,
+    SinkConfig, SinkSettings, SinkSpec, TargetKind, admits, answers, check, location_settings,
+    open, parse, remembers,
 };
 #[cfg(feature = "delta")]
 #[doc(hidden)]
 pub use self::delta::clean_table;
+pub use self::digest::keys_named;
+pub use self::erasing::{Erasing, IsErased, Remains};
 pub use self::json::{ExtendedJson, write_details, write_transform};
 #[cfg(feature = "jsonl")]
 pub use self::jsonl::JsonlConfig;
@@ -64,7 +68,9 @@ pub use self::manifest::Manifest;
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresConfig;
 pub use self::publisher::{Due, Findings, Publisher};
-pub use self::read_back::{Content, Coverage, FoundRow, Keeps, ReadBack, Reading, Take, Written};
+pub use self::read_back::{
+    Commit, Content, Coverage, FoundRow, Keeps, ReadBack, Reading, Take, Written,
+};
 pub use self::surroundings::{SnapshotWatch, Surroundings, WindowWatch};
 pub use self::wanted::Wanted;
 use crate::error::{Error, ErrorKind, Result};

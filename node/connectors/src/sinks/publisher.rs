@@ -22,6 +22,9 @@ pub trait Publisher: Send {
     /// The manifest of a window; `None` if that was not published here.
     async fn manifest(&mut self, number: u64) -> Result<Option<Manifest>>;
 
+    /// That of the last window that was published here.
+    async fn newest(&mut self) -> Result<Option<Manifest>>;
+
     /// Reads what was published for a window. Changes nothing.
     async fn verify(&mut self, manifest: &Manifest) -> Result<Findings>;
 
@@ -42,6 +45,8 @@ pub struct Due {
     pub without: BTreeMap<String, String>,
     /// By shard, the sequences up to the window's end that the sink lacks because they are parked.
     pub parked: BTreeMap<String, Vec<u64>>,
+    /// The percentage of all keys that the sink gets, if that is not all.
+    pub sample: Option<u32>,
 }
 
 /// The result of verifying a window.
@@ -51,6 +56,17 @@ pub struct Findings {
     pub checked: String,
     /// One for each file, table or row that differs. Contains nothing from a row.
     pub damage: Vec<String>,
+}
+
+impl Findings {
+    /// Says that so many changes of the window were erased since.
+    #[cfg(any(feature = "jsonl", feature = "postgres"))]
+    pub(super) fn with_erased(mut self, changes: u64) -> Self {
+        if changes > 0 {
+            self.checked += &format!("; {} erased", counted(changes, "change"));
+        }
+        self
+    }
 }
 
 impl Due {

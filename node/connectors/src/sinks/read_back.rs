@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tidegate_proto::document::Part;
 use tonic::async_trait;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
@@ -82,6 +83,35 @@ pub struct FoundRow<'a> {
     pub change: Option<(u32, u64)>,
     /// Orders the changes of a key, if the target has an order of its own.
     pub arrival: (u64, u64),
+    /// Where it is.
+    pub commit: Commit<'a>,
+}
+
+/// What has brought a row into a target.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Commit<'a> {
+    /// It is not from a target, or that was not asked.
+    #[default]
+    Unknown,
+    /// By its name.
+    File(&'a str),
+    /// A table, and the id of the transaction that wrote the row last.
+    Transaction(&'a str, i64),
+    /// A topic, a partition and an offset.
+    Record(&'a str, i32, i64),
+}
+
+impl std::fmt::Display for Commit<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Unknown => Ok(()),
+            Self::File(name) => write!(f, "file {name}"),
+            Self::Transaction(table, id) => write!(f, "table {table}, transaction {id}"),
+            Self::Record(topic, partition, offset) => {
+                write!(f, "topic {topic}, partition {partition}, offset {offset}")
+            }
+        }
+    }
 }
 
 /// What to read, and who takes it.
@@ -90,6 +120,8 @@ pub struct Reading {
     pub shards: Vec<(String, u64)>,
     /// Rows of others may be left out.
     pub collections: BTreeSet<String>,
+    /// Encoded; rows of others may be left out. Empty for all.
+    pub keys: Vec<Bytes>,
     /// May block. An error ends the reading.
     pub take: Box<Take>,
 }
@@ -152,8 +184,21 @@ impl Reading {
 impl<'a> FoundRow<'a> {
     /// Under the usual id, and without an order of the target.
     pub(super) fn new(collection: &'a str, key: &'a [u8], content: Content) -> Self {
-        let id = row_id(collection, key);
-        Self { id, collection, key, content, change: None, arrival: (0, 0) }
+        Self::with_id(row_id(collection, key), collection, key, content)
+    }
+
+    /// Without a change, an order or a commit.
+    #[must_use]
+    pub fn with_id(id: u128, collection: &'a str, key: &'a [u8], content: Content) -> Self {
+        Self {
+            id,
+            collection,
+            key,
+            content,
+            change: None,
+            arrival: (0, 0),
+            commit: Commit::Unknown,
+        }
     }
 }
 

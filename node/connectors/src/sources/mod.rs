@@ -102,6 +102,12 @@ pub trait Source: Send + Sync {
     /// the source no longer has all of them.
     async fn stream(&self, shard: &ShardSpec, position: &[u8]) -> Result<Box<dyn ChangeStream>>;
 
+    /// Whether a stream at `position` has returned all changes that one at `other` has; `None` if that
+    /// cannot be told. A source that tells implements [`ChangeStream::end_at`].
+    fn has_reached(&self, _position: &[u8], _other: &[u8]) -> Option<bool> {
+        None
+    }
+
     /// Like [`Source::stream`], for sources whose rows are [`Rows::Streamed`]. `captured` is what
     /// was captured of the shard up to `position`; it includes what a read pushed by the time of
     /// the next read.
@@ -224,6 +230,12 @@ pub trait ChangeStream: Send {
 
     /// `read` has returned all changes up to `seen`, which comes from a [`Page`].
     fn passed(&self, seen: &[u8]) -> bool;
+
+    /// Reads return no change that a stream at `position` had not returned, and come to a position that
+    /// [has reached](Source::has_reached) it. Call this before the first read, or never.
+    fn end_at(&mut self, _position: &[u8]) -> Result<()> {
+        Ok(())
+    }
 
     /// From now on, reads end at `stop`; with `None`, at nothing.
     fn stop_at(&mut self, _stop: Option<Stop>) {}

@@ -1,9 +1,10 @@
 //! What callers do to the cluster, in words, for the audit trail.
 
+use tidegate_proto::hex;
 use tidegate_proto::v1::{
-    Actor, Assign, Audited, CallerKind, Command, ExportPut, ExportSetRate, ExportState, Grant,
-    GrantRevoke, LettersPurge, RepairGap, Role, Scope, SetPosition, ShardId, SnapshotStart,
-    SubscriptionReset, VerifyOrder, command::Kind,
+    Actor, Assign, Audited, CallerKind, Command, Erasure, ExportPut, ExportSetRate, ExportState,
+    Grant, GrantRevoke, LettersPurge, RepairGap, Rewind, Role, Scope, SetPosition, ShardId,
+    SnapshotStart, SubscriptionReset, VerifyOrder, command::Kind,
 };
 use tidegate_raft_store::{COMMAND_VERSION, State};
 
@@ -60,6 +61,13 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         Kind::SubscriptionDelete(it) => subscription("delete", &export(it.export_id), &it.name),
         Kind::VerifyStart(it) => verify(&export(it.export_id), it.order.as_ref()?),
         Kind::VerifyEnd(it) => format!("verify {} --cancel", export(it.export_id)),
+        Kind::ExportRestore(it) => format!(
+            "checkpoint restore --export {}",
+            word(&it.rows.as_ref()?.export.as_ref()?.name)
+        ),
+        Kind::RewindStart(it) => rewind(&export(it.export_id), it.rewind.as_ref()?),
+        Kind::RewindCancel(it) => format!("export rewind {} --cancel", export(it.export_id)),
+        Kind::ErasureStart(it) => erase(&export(it.export_id), it.erasure.as_ref()?),
         Kind::GrantPut(it) => grant(it.grant.as_ref()?),
         Kind::GrantRevoke(it) => revoke(it),
         Kind::AccessRequire(_) => "access require".to_owned(),
@@ -89,6 +97,8 @@ fn act(state: &State, kind: &Kind) -> Option<String> {
         | Kind::LettersParked(_)
         | Kind::LettersMoved(_)
         | Kind::VerifyMove(_)
+        | Kind::SinksReached(_)
+        | Kind::ErasureStep(_)
         | Kind::SubscriptionJoin(_)
         | Kind::SubscriptionReport(_) => return None,
     })
@@ -158,9 +168,28 @@ fn leave_out(shard: &str, reason: &str) -> String {
 }
 
 fn verify(export: &str, order: &VerifyOrder) -> String {
-    let sinks: String = order.sinks.iter().map(|sink| format!(" --sink {}", word(sink))).collect();
+    let sinks = sinks(order.sinks.iter());
     let repair = if order.repair { " --repair" } else { "" };
     format!("verify {export}{sinks}{}{repair}", scope(order.scope.as_ref()))
+}
+
+fn sinks<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    names.map(|sink| format!(" --sink {}", word(sink))).collect()
+}
+
+fn rewind(export: &str, rewind: &Rewind) -> String {
+    let (to, sinks) = (word(&rewind.to), sinks(rewind.appended_for().chain(&rewind.histories)));
+    format!("export rewind {export} --to {to}{sinks}{}", scope(rewind.scope.as_ref()))
+}
+
+/// With the first keyed hashes, in place of the keys.
+fn erase(export: &str, erasure: &Erasure) -> String {
+    const NAMED_MAX: usize = 8;
+    let (keys, collection) = (&erasure.keys, word(&erasure.collection));
+    let named: String =
+        keys.iter().take(NAMED_MAX).map(|it| format!(" {}", hex::encode(it))).collect();
+    let more = (keys.len() > NAMED_MAX).then(|| format!(" … ({} in all)", keys.len()));
+    format!("erase {export} --collection {collection}{named}{}", more.unwrap_or_default())
 }
 
 fn snapshot(export: &str, start: &SnapshotStart) -> String {

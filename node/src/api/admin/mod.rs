@@ -12,7 +12,7 @@ mod moves;
 pub(super) mod names;
 mod outlook;
 mod overview;
-mod plan;
+pub(super) mod plan;
 mod position;
 pub(super) mod propose;
 mod redact;

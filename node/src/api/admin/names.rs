@@ -1,6 +1,6 @@
 //! Looks up what operators name. If it does not exist, the error says where to look.
 
-use tidegate_proto::v1::{Export, Shard, ShardId};
+use tidegate_proto::v1::{Export, Scope, Shard, ShardId};
 use tidegate_raft_store::State;
 use tonic::Status;
 
@@ -42,4 +42,22 @@ pub(super) fn node(state: &State, name: &str) -> Result<u64, Status> {
 /// The export of a shard; 0 if there is none.
 pub(super) fn export_of(shard: Option<ShardId>) -> u64 {
     shard.unwrap_or_default().export_id
+}
+
+/// Fails unless the export has all these sinks.
+pub(crate) fn sinks(export: &Export, names: &[String]) -> Result<(), Status> {
+    let all = Vec::from_iter(export.sinks.iter().map(|it| it.name.as_str()));
+    let Some(sink) = names.iter().find(|it| !all.contains(&it.as_str())) else { return Ok(()) };
+    let (name, all) = (&export.name, all.join(", "));
+    Err(Status::not_found(format!("export \"{name}\" has no sink \"{sink}\"; it has {all}")))
+}
+
+/// `None` for all rows.
+pub(crate) fn scope(scope: Option<Scope>) -> Result<Option<Scope>, Status> {
+    const BYTES_MAX: usize = 1024;
+    if scope.iter().any(|it| it.collection.len().max(it.key_prefix.len()) > BYTES_MAX) {
+        let why = format!("a collection and the beginning of keys have at most {BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(why));
+    }
+    Ok(scope.filter(|it| *it != Scope::default()))
 }

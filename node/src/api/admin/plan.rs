@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_connectors::error::{Error, ErrorKind, Result};
-use tidegate_connectors::sinks::{self, SinkConfig, SinkShard};
+use tidegate_connectors::sinks::{self, SinkConfig, SinkShard, TargetKind};
 use tidegate_connectors::sources::{self, Source, SourceConfig};
 use tidegate_proto::Epoch;
 use tidegate_proto::v1::{
@@ -21,7 +21,7 @@ use crate::cluster::folder::strangers;
 use crate::config::{self, ExportSpec};
 
 /// An export file as a command. Fails if it cannot be applied.
-pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
+pub(crate) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
     let spec = ExportSpec::parse(text)?;
     SourceConfig::parse(&spec)?;
     let mut refs = Vec::new();
@@ -51,6 +51,7 @@ pub(super) fn command(text: &str, replaces: u64) -> Result<ExportPut> {
         level: config::level(text),
         windows: spec.window().is_some(),
         parks: false,
+        shadows: spec.shadows()?,
     })
 }
 
@@ -151,10 +152,11 @@ pub(super) async fn checks(text: &str) -> Result<Vec<Check>> {
 /// contains what another export of this name delivered: one that was deleted, or of another cluster.
 pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> {
     let spec = ExportSpec::parse(text)?;
-    let (id, mut shards) = control.read(|state| {
-        let id = state.export_named(&spec.name).map(|export| export.id);
-        let shards = id.into_iter().flat_map(|id| state.shards_of(id));
-        (id, shards.filter_map(|shard| shard.spec.clone()).collect::<Vec<_>>())
+    let (uid, mut shards) = control.read(|state| {
+        let export = state.export_named(&spec.name);
+        let shards = export.into_iter().flat_map(|it| state.shards_of(it.id));
+        let uid = export.map_or("new".to_owned(), |it| it.uid(&control.identity().cluster_id));
+        (uid, shards.filter_map(|shard| shard.spec.clone()).collect::<Vec<_>>())
     });
     if shards.is_empty()
         && let Ok(source) = source(text).await
@@ -164,8 +166,6 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
     if shards.is_empty() {
         shards.push(ShardSpec::default());
     }
-    let cluster = &control.identity().cluster_id;
-    let uid = id.map_or("new".to_owned(), |id| format!("{cluster}/{id}"));
     let mut checks = Vec::new();
     for sink in spec.sinks()? {
         let shards = shards.iter().map(|shard| SinkShard {
@@ -180,7 +180,7 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
         let folder = shared_folder(control, &config, spec.window().is_some()).await;
         let window_ms = spec.window().and_then(|it| it.every).map(|it| it.ms.cast_unsigned());
         let found = folder.into_iter().chain(config.settings().advice(shards.len(), window_ms));
-        checks.extend(found.map(|check| of_sink(&sink.name, check)));
+        checks.extend(found.chain(erasure(&config)).map(|check| of_sink(&sink.name, check)));
         let admitted = sinks::admits(&config, &shards).await;
         // Other problems show in the sink's own checks.
         if let Err(error) = admitted
@@ -192,6 +192,14 @@ pub(super) async fn claims(control: &Control, text: &str) -> Result<Vec<Check>> 
         }
     }
     Ok(checks)
+}
+
+/// A check that passes, for a sink that erasures leave as it is.
+fn erasure(config: &SinkConfig) -> Option<Check> {
+    let detail =
+        "its files are never rewritten, so `tidegate erase` leaves keys in them".to_owned();
+    let check = Check { name: "erasure".to_owned(), passed: true, detail, ..Check::default() };
+    (config.settings().target_kind() == TargetKind::Archive).then_some(check)
 }
 
 fn of_sink(sink: &str, check: Check) -> Check {

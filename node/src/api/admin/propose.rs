@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tidegate_connectors::error::ErrorKind;
 use tidegate_proto::v1::{Actor, Outcome, Refused, RefusedKind, command, outcome};
-use tokio::time::{Instant, sleep};
+use tidegate_raft_store::State;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
 
 use crate::access::Caller;
@@ -41,6 +42,17 @@ pub(crate) async fn act(
         Some(outcome::Kind::Refused(refused)) => Err(refusal(&refused)),
         other => Ok(other),
     }
+}
+
+/// What `find` returns, once this node has applied the command that makes it return something.
+pub(crate) async fn applied<T>(
+    control: &Control,
+    find: impl Fn(&State) -> Option<T> + Sync,
+) -> Result<T, Status> {
+    let found = timeout(LEADER_WAIT, control.until(&find)).await;
+    found
+        .map_err(|_| Status::unknown("this node is behind the others"))?
+        .map_err(|error| status(&error))
 }
 
 /// As [`act`], for a shard that may have another owner by now, which is an error, too.

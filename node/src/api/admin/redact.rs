@@ -1,6 +1,6 @@
 //! Secrets that an export file contains itself, in place of references.
 
-use tidegate_proto::v1::{Check, Export};
+use tidegate_proto::v1::{Check, Export, Rewind};
 use tonic::Request;
 
 use crate::access::Caller;
@@ -14,7 +14,10 @@ pub(super) fn exports_for<T>(request: &Request<T>, exports: Vec<Export>) -> Vec<
     if request.extensions().get().is_none_or(Caller::is_operator) {
         return exports;
     }
-    let redact = |export: Export| Export { spec: without_secrets(&export.spec), ..export };
+    let redact = |export: Export| {
+        let rewind = export.rewind.map(Rewind::without_keys);
+        Export { spec: without_secrets(&export.spec), rewind, ..export }
+    };
     exports.into_iter().map(redact).collect()
 }
 

@@ -41,10 +41,7 @@ pub(super) async fn carry_out(control: &Control, plan: Split, steps: &Steps) -> 
     let command = SplitShard { shard: Some(id), epoch, children: children.into() };
     steps.propose(control, command::Kind::SplitShard(command)).await?;
     steps.report(format!("the split is recorded: {}", names.join(", ")), epoch).await;
-    let ended = until(control, id, |shard| {
-        shard.captured.as_ref().and_then(|at| at.progress.as_ref()).is_some_and(|it| it.ended)
-    });
-    let ended = ended.await?;
+    let ended = until(control, id, Shard::has_ended).await?;
     let last = ended.captured.as_ref().map_or(0, |at| at.sequence);
     steps.report(format!("captured to its end, sequence {last}"), ended.epoch).await;
     for name in names {

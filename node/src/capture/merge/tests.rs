@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use tidegate_connectors::sources::Page;
 use tidegate_proto::Draft;
-use tidegate_proto::v1::{Checkpoint, Gap, GapKind, Operation, Shard, ShardId};
+use tidegate_proto::v1::{Checkpoint, Gap, GapKind, Operation, Rewound, Shard, ShardId};
 use tidegate_raft_store::Stop;
 
 use super::*;
@@ -398,6 +398,7 @@ fn owner(epoch: Epoch, chunks: u32) -> Owner {
         scope,
         begins: None,
         sweeps: false,
+        lane: Vec::new(),
     }
 }
 

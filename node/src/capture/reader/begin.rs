@@ -26,6 +26,7 @@ pub(super) fn begin(
         begins,
         sweeps: shard.sweeps,
         transform: job.transforms.version().to_owned(),
+        lane: shard.lane_sinks(),
     };
     let recorded_ms = shard.captured.as_ref().map_or(0, |at| at.committed_ms);
     let newest_ms = recorded_ms.max(restarted.unrecorded.committed_ms);

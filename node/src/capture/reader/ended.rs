@@ -91,12 +91,20 @@ impl Reader {
         stop: &mut watch::Receiver<bool>,
     ) -> Result<()> {
         // The source may have forgotten a stream that ended long ago.
-        if !self.captured_to_the_end() {
+        if !self.captured_to_the_end() && !self.is_at_goal() {
             let mut stream = self.open(job, &shard.spec.clone().unwrap_or_default()).await?;
             let chunks = limits.map(|it| Chunks::start(job, shard, self.merge.progress(), it));
             self.capture(&mut *stream, chunks, stop).await?;
         }
-        if self.captured_to_the_end() {
+        if self.is_at_goal() {
+            self.finish(&mut self.log.safe()).await;
+            tokio::select! {
+                admitted = self.admit_sinks() => admitted?,
+                _ = stop.wait_for(|stop| *stop) => {}
+            }
+            // Its copies are kept until the next reader starts.
+            drop(stop.wait_for(|stop| *stop).await);
+        } else if self.captured_to_the_end() {
             self.mark_loss()?;
             self.finish(&mut self.log.safe()).await;
             self.replay_until(stop).await?;

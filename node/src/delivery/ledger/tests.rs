@@ -243,8 +243,9 @@ impl World {
         for at in letters.iter().filter(|it| it.wanted && it.due == 0).map(|it| Sequence(it.at)) {
             let frame = self.log.iter().find(|it| it.last() >= at).unwrap();
             let frame = letter_at(frame, &frame.decode().unwrap(), at).unwrap().bytes().clone();
-            let letter =
-                Some(Letter { sink: SINK.to_owned(), frame, replay: true, repair: false }.into());
+            let letter = Some(
+                Letter { sink: SINK.to_owned(), frame, replay: true, ..Letter::default() }.into(),
+            );
             batch.push(&Draft::bare(Operation::Letter, "", &[]));
             batch.attach(&Details { letter, ..Details::default() });
         }

@@ -15,7 +15,8 @@ const SINK_STALLED: Duration = Duration::from_secs(60);
 /// The first level whose readers report that they are idle.
 const IDLE_REPORTS_LEVEL: u32 = 4;
 
-/// The failures of an export, and the readers and sinks that are stalled although there is work.
+/// The failures of an export, and the readers and sinks that are stalled although there is work. Those
+/// of shadows are left out.
 #[must_use]
 pub fn troubles(motion: &Motion, state: &State, export: &Export) -> Vec<Trouble> {
     // Most files set none, and this runs often.
@@ -29,7 +30,8 @@ pub fn troubles(motion: &Motion, state: &State, export: &Export) -> Vec<Trouble>
     });
     let check = Check { motion, state, export, latency, windows, now: Instant::now() };
     let of_shards = state.shards_of(export.id).flat_map(|shard| check.shard(shard));
-    of_shards.chain(check.windows.iter().flat_map(WindowCheck::troubles)).collect()
+    let all = of_shards.chain(check.windows.iter().flat_map(WindowCheck::troubles));
+    all.filter(|it| !export.shadows.contains_key(&it.sink)).collect()
 }
 
 struct Check<'a> {
@@ -48,7 +50,7 @@ impl Check<'_> {
             return vec![self.failed(shard, "", &shard.failure)];
         }
         let mut found: Vec<_> = self.reader(shard).into_iter().collect();
-        for sink in &self.export.sinks {
+        for sink in self.export.sinks.iter().filter(|it| !shard.is_ahead(&it.name)) {
             found.extend(match shard.sink_failures.get(&sink.name) {
                 Some(reason) => Some(self.failed(shard, &sink.name, reason)),
                 None => self.sink(shard, &sink.name).or_else(|| self.late(shard, &sink.name)),
@@ -84,12 +86,10 @@ impl Check<'_> {
     /// A reader that has not reported for long, not even that there is nothing new.
     fn reader(&self, shard: &Shard) -> Option<Trouble> {
         let still = self.motion.unreported(shard.id.unwrap_or_default(), self.now);
-        let captured = shard.captured.as_ref().and_then(|at| at.progress.as_ref());
-        let ended = captured.is_some_and(|progress| progress.ended);
         // With a rate limit a reader may pause for long, and a child shard waits for its parents.
         let limited = self.export.rate.is_some_and(|rate| rate.changes > 0);
         let waits = shard.anchor.is_none() && self.waits_for_parents(shard);
-        if still < READER_STALLED || ended || limited || waits {
+        if still < READER_STALLED || shard.has_ended() || limited || waits {
             return None;
         }
         let node = self.state.node(shard.reader);

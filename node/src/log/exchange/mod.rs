@@ -9,6 +9,7 @@
 
 pub(crate) mod copy;
 pub(crate) mod fetch;
+mod frames;
 pub(crate) mod local;
 pub(crate) mod nearest;
 mod pack;

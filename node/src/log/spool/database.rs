@@ -1,6 +1,6 @@
 //! Settings of the spool's database.
 
-use rocksdb::{BlockBasedOptions, Cache, Options};
+use rocksdb::{BlockBasedOptions, BottommostLevelCompaction, Cache, CompactOptions, DB, Options};
 use tidegate_raft_store::Stop;
 
 /// Bloom filter bits per key: about one lookup of a missing key in a hundred reads the disk.
@@ -36,6 +36,21 @@ pub(super) fn settings(stop: Stop, memory_bytes: u64) -> Options {
     // A torn tail was never synced, so it was never stable.
     options.set_wal_recovery_mode(stop.into());
     options
+}
+
+/// Rewrites all files, so that none has anything that was deleted before. Blocks for long.
+pub(super) fn compact(db: &DB) -> Result<(), rocksdb::Error> {
+    const REWRITTEN_BLOBS: &str = "blob_garbage_collection_age_cutoff";
+    db.flush()?;
+    db.set_options(&[(REWRITTEN_BLOBS, "1.0")])?;
+    let mut options = CompactOptions::default();
+    options.set_exclusive_manual_compaction(false);
+    options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
+    // RocksDB's default.
+    db.set_options(&[(REWRITTEN_BLOBS, "0.25")])?;
+    // A compaction does not return its error, but the next flush does.
+    db.flush()
 }
 
 fn size(bytes: u64) -> usize {

@@ -50,14 +50,18 @@ pub fn not_needed(shard: &Shard, export: &Export) -> Sequence {
     Sequence(least.unwrap_or(captured).min(captured))
 }
 
-/// The last sequence of a shard that no dead letter needs, and no subscription or verification
-/// that is at most `behind_bytes` behind.
+/// The last sequence of a shard that no dead letter needs, and no subscription, verification or
+/// rewind that is at most `behind_bytes` behind.
 pub(crate) fn not_held(state: &State, shard: &Shard, behind_bytes: u64) -> Sequence {
     let id = shard.id.unwrap_or_default();
     let letters = state.letters_of(id).filter(|it| !state.is_letter_lost(it)).map(|it| it.at - 1);
     let subscriptions = state.subscriptions_of(id.export_id).map(|it| it.acknowledged_of(shard));
     let verification = state.verifying(id.export_id).map(|it| it.held.get(id.index as usize));
     let readers = subscriptions.chain(verification.map(|held| held.copied().unwrap_or(0)));
+    let rewind = state.export(id.export_id).and_then(|it| it.rewind.as_ref());
+    let rewind = rewind
+        .filter(|it| state.is_refilling(id.export_id) || it.remaining(shard).next().is_some());
+    let readers = readers.chain(rewind.and_then(|it| it.begins_after(id.index)));
     let readers = readers.filter(|has| shard.bytes_after(*has) <= behind_bytes);
     Sequence(letters.chain(readers).min().unwrap_or(u64::MAX))
 }
@@ -134,7 +138,9 @@ pub async fn run(spool: Arc<Spool>, mut keep: impl FnMut(ShardId) -> Option<Keep
         for shard in shards {
             let (Some(log), Some(keep)) = (spool.log(shard), keep(shard)) else { continue };
             let keep = if short { keep.without_delivered() } else { keep };
-            let marks = marks.entry(shard).or_default();
+            // Without a mark at its start, a log that no longer grows would never be truncated.
+            let start = || Marks([Mark { at: now, next: log.first(), bytes: 0 }].into());
+            let marks = marks.entry(shard).or_insert_with(start);
             marks.note(Mark { at: now, next: log.next(), bytes: log.appended_bytes() });
             let keep = match record_deletes(&log, keep.deletes).await {
                 Ok(upto) => Keep { delivered: keep.delivered.min(upto), ..keep },

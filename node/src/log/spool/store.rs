@@ -13,7 +13,7 @@ use tidegate_proto::{Epoch, Frame, Sequence};
 use tidegate_raft_store::Stop;
 use tokio::sync::Notify;
 
-use crate::log::spool::database::settings;
+use crate::log::spool::database::{self, settings};
 use crate::log::spool::epochs::EpochStarts;
 use crate::log::spool::keys::{self, Key};
 use crate::log::spool::log::recent::Recent;
@@ -155,6 +155,12 @@ impl Spool {
         let spool = Arc::clone(self);
         let synced = tokio::task::spawn_blocking(move || spool.db.flush_wal(true)).await;
         synced.map_err(|error| fail(error.to_string()))?.map_err(|error| fail(error.to_string()))
+    }
+
+    /// Removes from the disk all that was deleted so far. Rewrites the whole spool, and blocks meanwhile.
+    pub(crate) fn compact(&self) -> Result<()> {
+        let failed = |error| Error::new(ErrorKind::Unavailable, "compact the spool").because(error);
+        database::compact(&self.db).map_err(failed)
     }
 
     /// Bytes free on the spool's disk.

@@ -159,7 +159,15 @@ fn unreached(shard: &Shard, epoch: u64, sink: String, draw: Draw) -> Kind {
 fn rejoined(shard: &Shard, epoch: u64, sink: String, draw: Draw) -> Kind {
     let has = Some(point(draw.number, draw.number, at("p")));
     let (shard, lacks, rows) = (shard.id, !draw.pick.is_multiple_of(4), draw.pick % 4 > 1);
-    Kind::SinkRejoin(SinkRejoin { shard, epoch, sink, has, lacks, rows })
+    Kind::SinkRejoin(SinkRejoin {
+        shard,
+        epoch,
+        sink,
+        has,
+        lacks,
+        rows,
+        lane: draw.number.is_multiple_of(2),
+    })
 }
 
 fn set_position(shard: &Shard, draw: Draw) -> Kind {

@@ -18,7 +18,7 @@ fn rows(round: u32, snapshot: SnapshotState) -> Progress {
 
 fn rejoin(epoch: u64, has: u64, lacks: bool) -> Kind {
     let (shard, sink, has) = (Some(id(0)), "pg".to_owned(), Some(point(has, has, at("h"))));
-    Kind::SinkRejoin(SinkRejoin { shard, epoch, sink, has, lacks, rows: true })
+    Kind::SinkRejoin(SinkRejoin { shard, epoch, sink, has, lacks, rows: true, lane: false })
 }
 
 fn aside(epoch: u64, reason: &str) -> Kind {

@@ -3,26 +3,21 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::{Value, json};
 use tidegate_tests::cluster::{Cluster, machine_lock};
 use tidegate_tests::documents::Documents;
 use tidegate_tests::lake;
-use tokio::time::{Instant, interval};
+use tokio::time::Instant;
 
-use super::{assert_equal, found, total, verify};
+use super::{found, total, verify};
 use crate::every_sink::{COLLECTION, EXPORT, EverySink, HISTORIES, STATES, TOPIC};
+use crate::shop::{RESTING, Shop, row, setting};
 use crate::stage::run_ok;
-use crate::windows::beside;
 
-/// Keys below this are never written by the load.
-const RESTING: u64 = 100;
-const TICKS_A_SECOND: u32 = 20;
 /// The keys that are damaged. The last three are changed, deleted and inserted without being captured.
 const DELETED: &str = "k11";
 const CHANGED: &str = "k12";
@@ -30,39 +25,6 @@ const DOUBLED: &str = "k13";
 const COLUMNS: &str = "k14";
 const REWRITTEN: &str = "k15";
 const UNSEEN: [(&str, &str); 3] = [("k16", "changed"), ("k17", "extra"), ("unseen", "missing")];
-
-#[expect(clippy::disallowed_methods, reason = "`make reconcile` sets them")]
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().filter(|it| !it.is_empty()).map_or(default, |it| it.parse().unwrap())
-}
-
-fn row(number: u64, version: u64) -> (String, String) {
-    let document = json!({
-        "total": format!("{number}.25").parse::<Value>().unwrap(),
-        "version": version,
-        "customer": { "name": format!("Zoë \"{number}\""), "tags": [number % 7, null] },
-    });
-    (format!("k{number}"), document.to_string())
-}
-
-/// Updates, inserts and deletes, of which a tenth go to a few hot keys.
-async fn load(store: &Documents, (rows, rate): (u64, u64), written: &AtomicU64, stop: &AtomicBool) {
-    let (mut random, mut ticks) =
-        (StdRng::seed_from_u64(28), interval(Duration::from_secs(1) / TICKS_A_SECOND));
-    while !stop.load(Ordering::Relaxed) {
-        ticks.tick().await;
-        let numbers = (0..rate / u64::from(TICKS_A_SECOND)).map(|at| match at % 10 {
-            0 => random.random_range(RESTING..RESTING + 50),
-            _ => random.random_range(RESTING..rows + rows / 10),
-        });
-        let numbers = Vec::from_iter(numbers.collect::<BTreeSet<_>>());
-        let version = written.fetch_add(numbers.len() as u64, Ordering::Relaxed) + 1;
-        let (deletes, puts): (Vec<_>, Vec<_>) =
-            numbers.into_iter().partition(|_| random.random_ratio(1, 10));
-        store.write(COLLECTION, puts.into_iter().map(|it| row(it, version))).await.unwrap();
-        store.delete(COLLECTION, deletes.into_iter().map(|it| row(it, 0).0)).await.unwrap();
-    }
-}
 
 /// Capture is slowed down, falls behind on writes that change nothing, and is then set past all.
 async fn drop_changes(cluster: &Cluster, store: &Documents) {
@@ -171,35 +133,24 @@ fn changes_at_rest(sinks: &EverySink) -> BTreeSet<String> {
     sinks.database.query(sql).lines().map(str::to_owned).collect()
 }
 
-/// A store with rows, and its export to all sinks, which have them.
-async fn start(rows: u64) -> (Documents, Cluster, EverySink) {
-    let (store, cluster, sinks) =
-        tokio::join!(Documents::start(), Cluster::start(3), EverySink::start());
-    for first in (0..rows).step_by(1000) {
-        store
-            .write(COLLECTION, (first..rows.min(first + 1000)).map(|it| row(it, 0)))
-            .await
-            .unwrap();
-    }
-    let settings =
-        sinks.settings(&cluster).replace("tls = false", "tls = false\ncolumns-inferred = true");
-    let settings = settings.replace("kind = 'jsonl'", "kind = 'jsonl'\nrotate-bytes = 65536");
-    let source = format!("kind = 'embedded'\nendpoint = '{}'\nshards = 2", store.endpoint());
-    cluster.apply(&format!("name = '{EXPORT}'\n[source]\n{source}\n{settings}"));
-    assert_eq!(total(&assert_equal(&cluster, EXPORT), "sink_rows"), 7 * rows);
-    (store, cluster, sinks)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::print_stdout, reason = "it shows what was checked")]
 async fn planted_damage_is_found_and_repaired_under_load() {
     let _lock = machine_lock().await;
     let (rows, rate) = (setting("ROWS", 10_000), setting("RATE", 1000));
-    let (store, cluster, sinks) = start(rows).await;
+    let (shop, cluster, sinks) =
+        tokio::join!(Shop::start(rows), Cluster::start(3), EverySink::start());
+    let settings =
+        sinks.settings(&cluster).replace("tls = false", "tls = false\ncolumns-inferred = true");
+    shop.export(
+        &cluster,
+        &settings.replace("kind = 'jsonl'", "kind = 'jsonl'\nrotate-bytes = 65536"),
+    );
+    let store = &shop.store;
     store.write(COLLECTION, [row(15, 1)]).await.unwrap();
-    drop_changes(&cluster, &store).await;
+    drop_changes(&cluster, store).await;
 
-    let (stop, written, began) = (AtomicBool::new(false), AtomicU64::new(0), Instant::now());
+    let began = Instant::now();
     let check = async {
         let (code, unseen) = verify(&cluster, EXPORT, &[]);
         assert_eq!((code, total(&unseen, "differences")), (1, 7 * 3), "{unseen:#}");
@@ -231,10 +182,10 @@ async fn planted_damage_is_found_and_repaired_under_load() {
             total(&repaired, "repaired"),
             planted.len(),
             seconds(&repaired),
-            written.load(Ordering::Relaxed) / began.elapsed().as_secs(),
+            shop.written.load(Ordering::Relaxed) / began.elapsed().as_secs(),
         );
     };
-    beside(async || load(&store, (rows, rate), &written, &stop).await, check, &stop);
+    shop.under_load(rate, check);
 
     // By other readers than Tidegate's.
     let query = format!(

@@ -1,4 +1,5 @@
 //! Each source is equal to its sink while it is written, and its rows are repaired from the store itself.
+//! One whose positions have an order is also restored from a backup meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,13 +15,13 @@ use tidegate_tests::redis_server::RedisServer;
 
 use super::{assert_equal, total, verify};
 use crate::windows::beside;
-use crate::{dynamodb, redis};
+use crate::{dynamodb, redis, restore};
 
 const EXPORT: &str = "shop";
 
 /// `load` writes until the flag is set.
 async fn check(source: &str, table: &str, load: impl AsyncFn(Arc<AtomicBool>) + Sync) {
-    let (cluster, database) = tokio::join!(Cluster::start(1), Postgres::start(&[]));
+    let (mut cluster, database) = tokio::join!(Cluster::start(1), Postgres::start(&[]));
     let sink =
         format!("kind = 'postgres'\nurl = '{}'\ntls = false\ndelay-ms = 100", database.url());
     let stop = Arc::new(AtomicBool::new(false));
@@ -28,6 +29,9 @@ async fn check(source: &str, table: &str, load: impl AsyncFn(Arc<AtomicBool>) + 
         cluster.apply(&format!("name = '{EXPORT}'\n[source]\n{source}\n[[sink]]\n{sink}"));
         let moved = (0..3).map(|_| total(&assert_equal(&cluster, EXPORT), "moved"));
         assert!(moved.sum::<u64>() > 0);
+        if !source.contains("redis") {
+            restore::beside_a_slow_sink(&mut cluster, &database).await;
+        }
     };
     beside(async || load(Arc::clone(&stop)).await, compare, &stop);
     assert_equal(&cluster, EXPORT);

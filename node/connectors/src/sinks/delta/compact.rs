@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::config::Shape;
-use super::log::{Action, Add, TRIES_MAX};
+use super::journal::StoredFile;
+use super::log::{Action, Add, Log, TRIES_MAX};
 use super::names::{self, ANY_SHARD};
 use super::writer::{Target, Writer};
 use crate::error::Result;
@@ -33,18 +34,24 @@ pub(super) async fn step(writer: &Writer, target: &Target) -> Result<bool> {
         old.push((file, files.dead_rows(file).await?));
     }
     let merged = files.rewrite(old, writer.config.shape == Shape::Current).await?;
-    let removes = chosen.iter().map(|file| Action::from(file.removed(false)));
-    let actions: Vec<_> = removes.chain([Add::new(&merged, false).into()]).collect();
-    let mut log = target.table.log().await?;
+    commit(&mut *target.table.log().await?, &chosen, &merged).await.map(|_| true)
+}
+
+/// Commits `new` in place of `old`, as no change of data. False if another writer has changed one of them;
+/// the new file is then left to the vacuum.
+pub(super) async fn commit(log: &mut Log, old: &[Arc<Add>], new: &StoredFile) -> Result<bool> {
+    let removes = old.iter().map(|file| Action::from(file.removed(false)));
+    let actions: Vec<_> = removes.chain([Add::new(new, false).into()]).collect();
     for _ in 0..TRIES_MAX {
-        // If another writer has changed one of them, the new file is left to the vacuum.
         let live = &log.state()?.files;
-        let is_valid = chosen.iter().all(|file| live.get(&file.path) == Some(file));
-        if !is_valid || log.commit("OPTIMIZE", actions.clone()).await? {
+        if old.iter().any(|file| live.get(&file.path) != Some(file)) {
             break;
         }
+        if log.commit("OPTIMIZE", actions.clone()).await? {
+            return Ok(true);
+        }
     }
-    Ok(true)
+    Ok(false)
 }
 
 /// The files to merge next. Only files of one shard are merged, and none of other programs.

@@ -13,6 +13,7 @@
 mod columns;
 mod compact;
 mod config;
+mod erase;
 mod file;
 mod index;
 mod journal;
@@ -51,7 +52,8 @@ use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::store::{Location, Store};
 use crate::sinks::{
-    Limits, Opened, Publisher, ReadBack, Sink, SinkShard, Surroundings, Unit, Wanted,
+    Erasing, Limits, Opened, Publisher, ReadBack, Remains, Sink, SinkShard, Surroundings,
+    TargetKind, Unit, Wanted,
 };
 
 /// What errors call the target.
@@ -161,6 +163,21 @@ impl SinkSettings for Delta {
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
         Ok(Box::new(DeltaPublisher::open(self, of)?))
+    }
+
+    fn target_kind(&self) -> TargetKind {
+        match self.config.shape {
+            config::Shape::Current => TargetKind::Table,
+            config::Shape::Changes => TargetKind::History,
+        }
+    }
+
+    async fn knows(&self, shard: &SinkShard) -> Result<bool> {
+        Ok(journal::Journal::sequence(self.store()?, shard).await? > 0)
+    }
+
+    async fn erase(&self, of: &SinkShard, erasing: Erasing) -> Result<Option<Remains>> {
+        erase::run(&self.config, &self.store()?, &of.export, erasing).await
     }
 
     fn withholds(&self) -> bool {

@@ -26,7 +26,7 @@ use crate::schema::projection::{Projection, Row, damaged};
 use crate::schema::value::Cell;
 use crate::sinks::read_back::ColumnSum;
 use crate::sinks::store::Store;
-use crate::sinks::{Content, Coverage, FoundRow, Keeps, ReadBack, Reading, Written};
+use crate::sinks::{Commit, Content, Coverage, FoundRow, Keeps, ReadBack, Reading, Written};
 
 const KEY: &str = "_key";
 
@@ -71,7 +71,7 @@ impl DeltaReadBack {
         let shards = reading.names().map(|(index, name)| (name, index)).collect();
         for rows in reader {
             let Ok(rows) = rows else { return Ok(false) };
-            self.take_rows(&rows, collection, &shards, reading)?;
+            self.take_rows(&rows, (collection, Commit::File(&file.path)), &shards, reading)?;
         }
         Ok(true)
     }
@@ -79,7 +79,7 @@ impl DeltaReadBack {
     fn take_rows(
         &self,
         rows: &RecordBatch,
-        collection: &str,
+        (collection, commit): (&str, Commit<'_>),
         shards: &HashMap<&str, u32>,
         reading: &Reading,
     ) -> Result<()> {
@@ -109,7 +109,11 @@ impl DeltaReadBack {
                 (Some(shard), Some(Cell::Bigint(at))) => Some((*shard, at.cast_unsigned())),
                 _ => None,
             };
-            (reading.take)(FoundRow { change, ..FoundRow::new(collection, &key, content) })?;
+            (reading.take)(FoundRow {
+                change,
+                commit,
+                ..FoundRow::new(collection, &key, content)
+            })?;
         }
         Ok(())
     }

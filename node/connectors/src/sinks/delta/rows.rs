@@ -110,7 +110,9 @@ impl Rows<'_> {
             Own::Problems => (!of.problems.is_empty()).then_some(Cell::Text(of.problems)),
             Own::Schema => batch.schema_version(change).map(|it| Cell::Bigint(it.into())),
             Own::Shard => Some(Cell::Text(self.shard)),
-            Own::Sequence => Some(Cell::Bigint(of.batch.place(of.index).sequence.cast_signed())),
+            Own::Sequence => {
+                Some(Cell::Bigint(of.batch.shown(of.batch.place(of.index)).cast_signed()))
+            }
             Own::KeyBytes => Some(Cell::Binary(&change.key)),
         };
         cell.map_or(Ok(()), |cell| values.set(row, cell))

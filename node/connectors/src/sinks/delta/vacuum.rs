@@ -13,15 +13,8 @@ use crate::sinks::store::Store;
 /// Deletes what was removed or abandoned before `expiry_ms`, and cleans the log. `paths` are those of
 /// the real one.
 pub(super) async fn run(store: &Store, paths: &Paths, expiry_ms: i64) -> Result<()> {
-    let listed = store.names_after(&paths.folder, &paths.folder, usize::MAX).await?;
-    let table = paths.folder.rsplit('/').next();
-    let old = listed.iter().filter(|file| file.last_modified.timestamp_millis() < expiry_ms);
-    let old = old.filter_map(|file| {
-        let mut parts = file.location.as_ref().rsplit('/');
-        let name = parts.next().filter(|name| is_data(name))?;
-        (parts.next() == table).then(|| name.to_owned())
-    });
-    let mut old: Vec<_> = old.collect();
+    let old = data_files(store, paths).await?.into_iter().filter(|(_, at_ms)| *at_ms < expiry_ms);
+    let mut old: Vec<_> = old.map(|(name, _)| name).collect();
     let pending = paths.pending();
     let has_windows = log::is_published(store, &pending).await?;
     // The log that writers commit to comes first: a file passes from there to the real one.
@@ -43,6 +36,18 @@ pub(super) async fn run(store: &Store, paths: &Paths, expiry_ms: i64) -> Result<
         Log::clean(store, paths, expiry_ms).await?;
     }
     Ok(())
+}
+
+/// The names of all data files and files of vectors in a table's folder, and when each was written.
+pub(super) async fn data_files(store: &Store, paths: &Paths) -> Result<Vec<(String, i64)>> {
+    let listed = store.names_after(&paths.folder, &paths.folder, usize::MAX).await?;
+    let table = paths.folder.rsplit('/').next();
+    let files = listed.iter().filter_map(|file| {
+        let mut parts = file.location.as_ref().rsplit('/');
+        let name = parts.next().filter(|name| is_data(name))?;
+        (parts.next() == table).then(|| (name.to_owned(), file.last_modified.timestamp_millis()))
+    });
+    Ok(files.collect())
 }
 
 /// Checkpoints and cleans the table of a collection as a writer would at `now_ms`; for benchmarks.

@@ -186,6 +186,10 @@ impl Publisher for DeltaPublisher {
         self.manifests.get(number).await
     }
 
+    async fn newest(&mut self) -> Result<Option<Manifest>> {
+        self.manifests.newest().await
+    }
+
     async fn verify(&mut self, manifest: &Manifest) -> Result<Findings> {
         let Content { tables } = manifest.content()?;
         let (mut damage, mut files) = (Vec::new(), 0);

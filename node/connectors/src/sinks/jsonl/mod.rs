@@ -6,6 +6,7 @@
 //! again. Standard output cannot be asked what it has: after a restart, changes since the last
 //! checkpoint are repeated.
 
+mod erase;
 mod fence;
 mod files;
 mod position;
@@ -23,6 +24,7 @@ use tidegate_proto::v1::Check;
 use tonic::async_trait;
 
 use self::files::{Files, explain};
+use self::position::Position;
 use self::read_back::JsonlReadBack;
 use self::windows::JsonlPublisher;
 use crate::error::{Error, ErrorKind, Result};
@@ -31,7 +33,8 @@ use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::line::LineWriter;
 use crate::sinks::{
-    ExtendedJson, Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Unit,
+    Erasing, ExtendedJson, Extent, Limits, Opened, Publisher, ReadBack, Remains, Sink, SinkBatch,
+    SinkShard, TargetKind, Unit,
 };
 
 /// What errors call the target.
@@ -133,6 +136,22 @@ impl SinkSettings for JsonlConfig {
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
         let no_files = || Error::new(ErrorKind::Config, "standard output cannot have windows");
         Ok(Box::new(JsonlPublisher::open(self.path.as_ref().ok_or_else(no_files)?, of)?))
+    }
+
+    fn target_kind(&self) -> TargetKind {
+        if self.stdout { TargetKind::Topic } else { TargetKind::History }
+    }
+
+    async fn knows(&self, shard: &SinkShard) -> Result<bool> {
+        let (Some(path), stem) = (self.path.clone(), position::stem(shard)) else {
+            return Ok(false);
+        };
+        blocking(SYSTEM, move || Ok(Position::read(path.as_ref(), &stem)?.epoch > 0)).await
+    }
+
+    async fn erase(&self, of: &SinkShard, erasing: Erasing) -> Result<Option<Remains>> {
+        let Some(path) = &self.path else { return Ok(None) };
+        erase::run(path, of, erasing).await.map(|()| None)
     }
 
     fn folder_of_windows(&self) -> Option<PathBuf> {

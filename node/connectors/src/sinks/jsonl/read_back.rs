@@ -1,10 +1,12 @@
 //! Reads the lines of all shards back.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tidegate_proto::Key;
 use tonic::async_trait;
 
 use super::SYSTEM;
@@ -13,11 +15,12 @@ use super::position::{self, Position};
 use crate::error::Result;
 use crate::kit::blocking;
 use crate::sinks::digest::{self, Members};
+use crate::sinks::erasing::ERASED;
 use crate::sinks::line::content_of;
 use crate::sinks::publisher::counted;
 use crate::sinks::read_back::ColumnSum;
 use crate::sinks::{
-    Content, Coverage, ExtendedJson, FoundRow, ReadBack, Reading, SinkShard, Written,
+    Commit, Content, Coverage, ExtendedJson, FoundRow, ReadBack, Reading, SinkShard, Written,
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -74,17 +77,13 @@ impl JsonlReadBack {
         let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
         let (mut text, mut invalid) = (Vec::new(), 0);
         while file.read_until(b'\n', &mut text).map_err(failed)? > 0 {
-            let line = Members::of(&text).and_then(|line| {
-                let sequence = str::from_utf8(line.get("sequence")?.text).ok()?.parse().ok()?;
-                let key = digest::key_of(line.get("key")?.text)?;
-                Some((line.string("collection")?, key, sequence, line))
-            });
-            match line {
-                Some((_, _, sequence, line)) if sequence > upto || is_mark(&line) => {}
-                Some((collection, key, sequence, line)) => {
-                    let row = FoundRow::new(&collection, key.as_bytes(), content_of(&line));
-                    (reading.take)(FoundRow { change: Some((shard, sequence)), ..row })?;
+            match Members::of(&text).and_then(Line::of) {
+                Some(Line::Change { collection, key, sequence, members }) if sequence <= upto => {
+                    let row = FoundRow::new(&collection, key.as_bytes(), content_of(&members));
+                    let (change, commit) = (Some((shard, sequence)), Commit::File(name));
+                    (reading.take)(FoundRow { change, commit, ..row })?;
                 }
+                Some(_) => {}
                 // A line without an end is still being written.
                 None => invalid += u64::from(text.ends_with(b"\n") && text.trim_ascii() != b""),
             }
@@ -94,6 +93,25 @@ impl JsonlReadBack {
     }
 }
 
-fn is_mark(line: &Members<'_>) -> bool {
-    line.string("operation").is_some_and(|it| it == "gap")
+/// A valid line of a file.
+pub(super) enum Line<'a> {
+    Change {
+        collection: Cow<'a, str>,
+        key: Key,
+        sequence: u64,
+        members: Members<'a>,
+    },
+    /// The mark of a gap, or what is left of an erased change.
+    Mark,
+}
+
+impl<'a> Line<'a> {
+    pub(super) fn of(members: Members<'a>) -> Option<Self> {
+        if members.string("operation").is_some_and(|it| it == "gap" || it == ERASED) {
+            return Some(Self::Mark);
+        }
+        let sequence = str::from_utf8(members.get("sequence")?.text).ok()?.parse().ok()?;
+        let key = digest::key_of(members.get("key")?.text)?;
+        Some(Self::Change { collection: members.string("collection")?, key, sequence, members })
+    }
 }

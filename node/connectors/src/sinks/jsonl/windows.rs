@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use tonic::async_trait;
 
-use super::SYSTEM;
 use super::files::explain;
 use super::position::{self, Position};
+use super::{SYSTEM, erase};
 use crate::error::Result;
 use crate::kit::{blocking, path_part};
 use crate::sinks::publisher::{counted, expect};
@@ -42,10 +42,10 @@ struct End {
 
 /// Whole lines of one file.
 #[derive(Debug, PartialEq, Deserialize, Serialize)]
-struct Part {
-    file: String,
-    offset: u64,
-    bytes: u64,
+pub(super) struct Part {
+    pub(super) file: String,
+    pub(super) offset: u64,
+    pub(super) bytes: u64,
     lines: u64,
     blake3: String,
 }
@@ -55,6 +55,18 @@ impl JsonlPublisher {
         let (store, folder) =
             (Store::folder(path.as_ref(), SYSTEM)?, format!("{}.windows", path_part(&of.export)));
         Ok(Self { folder: path.into(), manifests: Manifests::new(store, path, folder, of.clone()) })
+    }
+
+    /// The parts of all windows for which `is_wanted` is true.
+    pub(super) async fn parts(&self, is_wanted: impl Fn(&Part) -> bool) -> Result<Vec<Part>> {
+        let mut found = Vec::new();
+        for number in self.manifests.numbers_after(0).await? {
+            let content = self.manifests.get(number).await?.map(|it| it.content::<Content>());
+            found.extend(
+                content.transpose()?.into_iter().flat_map(|it| it.parts).filter(&is_wanted),
+            );
+        }
+        Ok(found)
     }
 }
 
@@ -76,21 +88,33 @@ impl Publisher for JsonlPublisher {
         self.manifests.get(number).await
     }
 
+    async fn newest(&mut self) -> Result<Option<Manifest>> {
+        self.manifests.newest().await
+    }
+
     async fn verify(&mut self, manifest: &Manifest) -> Result<Findings> {
         let (Content { parts, .. }, folder) = (manifest.content()?, self.folder.clone());
+        let export = self.manifests.of.export.clone();
         blocking(SYSTEM, move || {
-            let mut findings = Findings { checked: summary(&parts), damage: Vec::new() };
-            for part in parts {
-                let Part { file, offset, bytes, .. } = &part;
-                findings.damage.extend(match read(&folder, file, (*offset, *bytes), u64::MAX)? {
-                    None => Some(format!("{file} is missing")),
-                    Some(found) if found == part => None,
-                    Some(_) => {
-                        Some(format!("{file} has changed in the {bytes} bytes from {offset}"))
-                    }
-                });
+            let (mut damage, mut erased) = (Vec::new(), 0);
+            for part @ Part { file, offset, bytes, blake3, .. } in &parts {
+                let Some(found) = read(&folder, file, (*offset, *bytes), u64::MAX)? else {
+                    damage.push(format!("{file} is missing"));
+                    continue;
+                };
+                let lines = if found == *part {
+                    Some(0)
+                } else {
+                    erase::between(&folder, &export, blake3, &found.blake3)?
+                };
+                erased += lines.unwrap_or(0);
+                damage.extend(
+                    lines
+                        .is_none()
+                        .then(|| format!("{file} has changed in the {bytes} bytes from {offset}")),
+                );
             }
-            Ok(findings)
+            Ok(Findings { checked: summary(&parts), damage }.with_erased(erased))
         })
         .await
     }

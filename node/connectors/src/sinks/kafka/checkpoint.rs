@@ -18,6 +18,8 @@ use tokio::time::Instant;
 use super::client::{Client, Events};
 use super::config::KafkaConfig;
 use super::errors::explain;
+use super::producer::Producer;
+use super::topics::Topics;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sinks::{Committed, Extent, SinkShard};
 
@@ -164,6 +166,16 @@ impl Reader {
 
     pub(super) fn value(&self, key: &str) -> Option<&[u8]> {
         self.newest.get(key.as_bytes())?.as_deref()
+    }
+
+    /// As [`Reader::find`]; `None` if the topic does not exist.
+    pub(super) fn find_in_any(
+        config: &KafkaConfig,
+        topic: &str,
+        keys: &[String],
+    ) -> Result<Option<Self>> {
+        let exists = Topics::new(config, &Producer::new(config, None)?).exists(topic)?;
+        exists.then(|| Self::find(config, topic, keys)).transpose()
     }
 
     pub(super) fn checkpoint(&self, key: &str) -> Result<Option<Checkpoint>> {

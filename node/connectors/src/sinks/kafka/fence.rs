@@ -189,12 +189,17 @@ impl Owner {
 pub(super) fn admits(config: &KafkaConfig, shards: &[SinkShard]) -> Result<()> {
     let Some(first) = shards.first() else { return Ok(()) };
     let topic = names::checkpoint_topic(config, &first.export);
-    if !Topics::new(config, &Producer::new(config, None)?).exists(&topic)? {
-        return Ok(());
-    }
     let keys: Vec<_> = shards.iter().map(|shard| names::checkpoint_key(config, shard)).collect();
-    let reader = Reader::find(config, &topic, &keys)?;
+    let Some(reader) = Reader::find_in_any(config, &topic, &keys)? else { return Ok(()) };
     shards.iter().try_for_each(|shard| own_checkpoint(config, shard, &reader).map(drop))
+}
+
+/// Whether the shard has a checkpoint. Blocks.
+pub(super) fn knows(config: &KafkaConfig, shard: &SinkShard) -> Result<bool> {
+    let (topic, key) =
+        (names::checkpoint_topic(config, &shard.export), names::checkpoint_key(config, shard));
+    let Some(reader) = Reader::find_in_any(config, &topic, &[key])? else { return Ok(false) };
+    Ok(own_checkpoint(config, shard, &reader)?.is_some())
 }
 
 /// The shard's checkpoint, if it is this export's; see [`SinkShard::owns`].

@@ -45,7 +45,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::{blocking, parse};
 use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
-use crate::sinks::{Limits, Opened, Publisher, ReadBack, Sink, SinkShard, Surroundings, Unit};
+use crate::sinks::{
+    Erasing, Limits, Opened, Publisher, ReadBack, Remains, Sink, SinkShard, Surroundings, Unit,
+};
 
 /// What errors call the target.
 const SYSTEM: &str = "Kafka";
@@ -99,6 +101,18 @@ impl SinkSettings for KafkaConfig {
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
         Ok(Box::new(KafkaPublisher::new(self, of)))
+    }
+
+    async fn knows(&self, shard: &SinkShard) -> Result<bool> {
+        let (config, shard) = (self.clone(), shard.clone());
+        blocking(SYSTEM, move || fence::knows(&config, &shard)).await
+    }
+
+    /// Only brokers can remove records.
+    async fn erase(&self, _: &SinkShard, erasing: Erasing) -> Result<Option<Remains>> {
+        let why = "the brokers have not compacted them yet; the topic needs cleanup.policy=compact and \
+                   tombstones, or a retention, and max.compaction.lag.ms bounds the wait";
+        Ok((!erasing.found.is_empty()).then(|| Remains { why: why.to_owned(), until_ms: 0 }))
     }
 
     fn needs_shared_schemas(&self) -> bool {

@@ -27,7 +27,9 @@ use crate::schema::Collection;
 use crate::sinks::digest::{self, Members};
 use crate::sinks::line::content_of;
 use crate::sinks::read_back::{ColumnSum, row_id};
-use crate::sinks::{Content, Coverage, FoundRow, Keeps, ReadBack, Reading, SinkShard, Written};
+use crate::sinks::{
+    Commit, Content, Coverage, FoundRow, Keeps, ReadBack, Reading, SinkShard, Written,
+};
 
 /// How often to ask whether open transactions have ended.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -164,7 +166,8 @@ impl KafkaReadBack {
             (Some(value), None) => self.content_of(value),
         };
         let content = content.unwrap_or_else(|| ColumnSum::default().with(b""));
-        (scan.reading.take)(FoundRow { id, collection, key, content, change, arrival })
+        let commit = Commit::Record(record.topic(), record.partition(), record.offset());
+        (scan.reading.take)(FoundRow { id, collection, key, content, change, arrival, commit })
     }
 
     /// `None` if it has not the form of this sink's values.

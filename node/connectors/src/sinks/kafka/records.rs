@@ -19,7 +19,7 @@ use super::typed::{Input, Subject};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::operation_name;
 use crate::sinks::line::{LineWriter, push_number};
-use crate::sinks::{ChangeId, SinkBatch, SinkShard};
+use crate::sinks::{ChangeId, Rewound, SinkBatch, SinkShard};
 
 /// At least what headers, except for the shard's name, and Kafka's framing add to key and value.
 const OVERHEAD_BYTES: usize = 512;
@@ -30,6 +30,7 @@ const LIBRARY_BYTES: usize = 600;
 pub(super) struct Records {
     shard: String,
     transform: String,
+    rewound: Option<Rewound>,
     format: ValueFormat,
     traces: TraceIds,
     /// With their collections, and sorted by them.
@@ -73,8 +74,8 @@ impl Records {
             Encoder { config, shard, source, topics: &topics, subjects, batch, lines, envelopes };
         let (bytes, records) = encoder.all()?;
         let (shard, format) = (shard.shard.clone(), config.value);
-        let transform = batch.batch.transform.clone();
-        Ok(Self { shard, transform, format, traces: *traces, topics, bytes, records })
+        let (transform, rewound) = (batch.batch.transform.clone(), batch.rewound);
+        Ok(Self { shard, transform, rewound, format, traces: *traces, topics, bytes, records })
     }
 
     /// The names of the topics that they go to.
@@ -97,8 +98,8 @@ impl Records {
     }
 
     fn headers(&self, record: &Record) -> OwnedHeaders {
-        let mut buffers = [itoa::Buffer::new(); 3];
-        let [sequence, part, time] = &mut buffers;
+        let mut buffers = [itoa::Buffer::new(); 5];
+        let [sequence, part, time, rewind, original] = &mut buffers;
         let is_event = self.format == ValueFormat::CloudEvents && record.end > record.value;
         let Record { id, committed_ms, .. } = *record;
         let trace = self.traces.of(id.sequence);
@@ -111,6 +112,8 @@ impl Records {
             ("tidegate.committed_ms", (committed_ms != 0).then(|| time.format(committed_ms))),
             ("tidegate.transform", Some(&self.transform[..]).filter(|it| !it.is_empty())),
             ("tidegate.looked_up", record.looked_up.then_some("true")),
+            ("tidegate.rewind", self.rewound.map(|it| rewind.format(it.rewind))),
+            ("tidegate.original_sequence", self.rewound.map(|it| original.format(it.original))),
             ("content-type", is_event.then_some("application/cloudevents+json")),
         ];
         let set = all.into_iter().filter(|(_, value)| value.is_some());

@@ -47,7 +47,9 @@ use crate::kit::{clock, compute, parse, unfinished};
 use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings, check_result};
 use crate::sinks::store::{Location, Store};
-use crate::sinks::{Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Unit};
+use crate::sinks::{
+    Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, TargetKind, Unit,
+};
 
 /// What errors call the target.
 const SYSTEM: &str = "the lake";
@@ -112,6 +114,14 @@ impl SinkSettings for LakeConfig {
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
         Ok(Box::new(LakePublisher::open(self, of)?))
+    }
+
+    fn target_kind(&self) -> TargetKind {
+        TargetKind::Archive
+    }
+
+    async fn knows(&self, shard: &SinkShard) -> Result<bool> {
+        Store::open(&self.address())?.exists(&names::manifest(shard, 1)).await
     }
 
     fn folder_of_windows(&self) -> Option<PathBuf> {

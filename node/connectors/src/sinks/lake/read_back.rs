@@ -20,7 +20,7 @@ use crate::kit::blocking;
 use crate::sinks::read_back::ColumnSum;
 use crate::sinks::store::Store;
 use crate::sinks::{
-    Content, Coverage, ExtendedJson, FoundRow, ReadBack, Reading, SinkShard, Written,
+    Commit, Content, Coverage, ExtendedJson, FoundRow, ReadBack, Reading, SinkShard, Written,
 };
 
 const COLUMNS: [&str; 4] = ["sequence", "key", "key_bytes", "document"];
@@ -82,7 +82,7 @@ impl LakeReadBack {
             return Ok(Some(format!("{} is missing", file.path)));
         };
         blocking(SYSTEM, move || {
-            let is_whole = take_file(bytes, &file.collection, shard, &reading)?;
+            let is_whole = take_file(bytes, &file, shard, &reading)?;
             Ok((!is_whole).then(|| format!("{} does not decode", file.path)))
         })
         .await
@@ -90,16 +90,16 @@ impl LakeReadBack {
 }
 
 /// Returns whether all of it decodes. CPU-bound.
-fn take_file(file: Bytes, collection: &str, shard: u32, reading: &Reading) -> Result<bool> {
+fn take_file(bytes: Bytes, file: &DataFile, shard: u32, reading: &Reading) -> Result<bool> {
     let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-    let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(file, options);
+    let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes, options);
     let reader = reader.and_then(|reader| {
         let wanted = ProjectionMask::columns(reader.parquet_schema(), COLUMNS);
         reader.with_projection(wanted).with_batch_size(ROWS_MAX).build()
     });
     let Ok(reader) = reader else { return Ok(false) };
     for rows in reader {
-        let taken = rows.ok().and_then(|rows| take(&rows, collection, shard, reading));
+        let taken = rows.ok().and_then(|rows| take(&rows, file, shard, reading));
         if taken.transpose()?.is_none() {
             return Ok(false);
         }
@@ -108,7 +108,7 @@ fn take_file(file: Bytes, collection: &str, shard: u32, reading: &Reading) -> Re
 }
 
 /// `None` if a column is missing, or of another type.
-fn take(rows: &RecordBatch, collection: &str, shard: u32, reading: &Reading) -> Option<Result<()>> {
+fn take(rows: &RecordBatch, file: &DataFile, shard: u32, reading: &Reading) -> Option<Result<()>> {
     let [sequences, texts, keys, documents] = COLUMNS.map(|name| rows.column_by_name(name));
     let (sequences, documents) = (sequences?.as_primitive_opt::<UInt64Type>()?, documents?);
     let (texts, keys) = (texts?.as_string_opt::<i32>()?, keys?.as_binary_opt::<i32>()?);
@@ -120,8 +120,9 @@ fn take(rows: &RecordBatch, collection: &str, shard: u32, reading: &Reading) -> 
             Some(json) => columns.with(json.value(row).as_bytes()),
             None => columns.with(&json_of(documents, row).unwrap_or_default()),
         };
-        let found = FoundRow::new(collection, keys.value(row), content);
-        (reading.take)(FoundRow { change: Some((shard, sequences.value(row))), ..found })
+        let found = FoundRow::new(&file.collection, keys.value(row), content);
+        let (change, commit) = (Some((shard, sequences.value(row))), Commit::File(&file.path));
+        (reading.take)(FoundRow { change, commit, ..found })
     }))
 }
 

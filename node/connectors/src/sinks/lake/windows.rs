@@ -98,6 +98,10 @@ impl Publisher for LakePublisher {
         self.manifests.get(number).await
     }
 
+    async fn newest(&mut self) -> Result<Option<Manifest>> {
+        self.manifests.newest().await
+    }
+
     async fn verify(&mut self, manifest: &Manifest) -> Result<Findings> {
         let Content { files, .. } = manifest.content()?;
         let reads = Vec::from_iter(files.iter().map(|it| self.store.damage(&it.path, &it.blake3)));

@@ -100,7 +100,7 @@ impl<'a> Encoder<'a> {
             }
             Cell::Declared(column) | Cell::Inferred(column) => self.part(column, after)?,
             Cell::Shard => self.bytes(&self.shard.to_be_bytes()),
-            Cell::Sequence => self.bytes(&whole(place.sequence)?.to_be_bytes()),
+            Cell::Sequence => self.bytes(&whole(batch.shown(place))?.to_be_bytes()),
             Cell::Part => self.bytes(&place.part.to_be_bytes()),
             Cell::Epoch => self.bytes(&whole(batch.epoch.0)?.to_be_bytes()),
             Cell::Operation => self.bytes(operation_name(change.operation())?.as_bytes()),

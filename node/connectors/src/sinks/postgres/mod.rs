@@ -21,6 +21,7 @@ mod config;
 mod connect;
 mod convert;
 mod encode;
+mod erase;
 mod errors;
 mod fence;
 mod gather;
@@ -60,7 +61,8 @@ use crate::kit::{self, parse, unfinished};
 use crate::schema::Collection;
 use crate::sinks::config::{SinkConfig, SinkKind, SinkSettings};
 use crate::sinks::{
-    Extent, Limits, Opened, Publisher, ReadBack, Sink, SinkBatch, SinkShard, Surroundings, Unit,
+    Erasing, Extent, Limits, Opened, Publisher, ReadBack, Remains, Sink, SinkBatch, SinkShard,
+    Surroundings, TargetKind, Unit,
 };
 
 /// What errors call the target.
@@ -115,6 +117,24 @@ impl SinkSettings for PostgresConfig {
 
     async fn publisher(&self, of: &SinkShard) -> Result<Box<dyn Publisher>> {
         Ok(Box::new(PostgresPublisher::open(self, of).await?))
+    }
+
+    fn target_kind(&self) -> TargetKind {
+        match self.mode {
+            config::Mode::Upsert => TargetKind::Table,
+            config::Mode::Append => TargetKind::History,
+        }
+    }
+
+    async fn knows(&self, shard: &SinkShard) -> Result<bool> {
+        let session = Session::connect(self).await?;
+        let table = tables::qualified(&self.schema, "tidegate_checkpoint");
+        Ok(!tables::existing_columns(&session, &table).await?.is_empty()
+            && fence::rows_of(&session, &self.schema, shard).await?.contains_key(&shard.shard))
+    }
+
+    async fn erase(&self, of: &SinkShard, erasing: Erasing) -> Result<Option<Remains>> {
+        erase::run(self, of, &erasing).await.map(|()| None)
     }
 
     fn withholds(&self) -> bool {

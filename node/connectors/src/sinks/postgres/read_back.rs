@@ -6,7 +6,7 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidegate_proto::Key;
+use tidegate_proto::{Key, hex};
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 use tonic::async_trait;
@@ -22,14 +22,14 @@ use crate::error::Result;
 use crate::kit::blocking;
 use crate::sinks::read_back::ColumnSum;
 use crate::sinks::{
-    Content, Coverage, FoundRow, Keeps, ReadBack, Reading, SinkShard, Written, digest,
+    Commit, Content, Coverage, FoundRow, Keeps, ReadBack, Reading, SinkShard, Written, digest,
 };
 
 /// A page has about this size. It begins with one row, since that may have many megabytes.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_ROWS_MAX: usize = 20_000;
 /// The columns before those with parts of the document.
-const OWN: usize = 6;
+const OWN: usize = 7;
 /// The tables in schema `$1` that may be ours.
 const TABLES: &str = "SELECT relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
     JOIN pg_attribute ON attrelid = c.oid AND attname = 'tidegate_key' \
@@ -107,25 +107,34 @@ impl PostgresReadBack {
     }
 
     /// The query for the rows after `$1` (and `$2`), without its limit. A missing column is null.
-    fn query(&self, table: &str, existing: &[ExistingColumn]) -> String {
+    fn query(&self, table: &str, existing: &[ExistingColumn], keys: &[Bytes]) -> String {
         let own = [Cell::KeyBytes, Cell::Shard, Cell::Sequence, Cell::Key, Cell::Document];
         let names = own.iter().chain([&Cell::Collection]).map(Cell::name);
         let names = names.chain(self.parts(table).iter().map(|it| it.name.as_str())).map(|name| {
             if existing.iter().any(|it| it.name == name) { quoted(name) } else { "NULL".to_owned() }
         });
+        let keys = Vec::from_iter(
+            keys.iter().map(|it| format!("decode('{}', 'hex')", hex::encode(&stored_key(it)))),
+        );
+        let (transaction, only) = match keys.is_empty() {
+            true => ("NULL::bigint", String::new()),
+            false => ("xmin::text::bigint", format!("AND tidegate_key IN ({})", keys.join(", "))),
+        };
+        let mut names = Vec::from_iter(names);
+        names.insert(OWN - 1, transaction.to_owned());
         let (order, after) = match self.config.mode {
             Mode::Upsert => ("tidegate_key", "$1"),
             Mode::Append => ("tidegate_shard, tidegate_sequence", "$1, $2"),
         };
-        let (names, table) =
-            (Vec::from_iter(names).join(", "), tables::qualified(&self.config.schema, table));
-        format!("SELECT {names} FROM {table} WHERE ({order}) > ({after}) ORDER BY {order}")
+        let (names, table) = (names.join(", "), tables::qualified(&self.config.schema, table));
+        format!("SELECT {names} FROM {table} WHERE ({order}) > ({after}) {only} ORDER BY {order}")
     }
 
     async fn read_table(self: &Arc<Self>, session: &Session, scan: Scan) -> Result<()> {
         let qualified = tables::qualified(&self.config.schema, &scan.table);
         let existing = tables::existing_columns(session, &qualified).await?;
-        let (query, doing) = (self.query(&scan.table, &existing), format!("read {qualified}"));
+        let (query, doing) =
+            (self.query(&scan.table, &existing, &scan.reading.keys), format!("read {qualified}"));
         let (mut key, mut shard, mut sequence, mut limit) = (Vec::<u8>::new(), i32::MIN, 0_i64, 1);
         while !existing.is_empty() {
             let sql = format!("{query} LIMIT {limit}");
@@ -163,16 +172,17 @@ impl PostgresReadBack {
             jsonb => columns.with(jsonb.and_then(|it| it.get(1..)).unwrap_or_default()),
         };
         let key = whole_key(wire(0)?.unwrap_or_default(), text);
-        let mut found = FoundRow::new(&scan.collection, &key, content);
-        if is_history {
+        let shard = get::<Option<i32>>(row, 1)?.and_then(|id| scan.shards.get(&id).copied());
+        let change = shard.zip(get::<Option<i64>>(row, 2)?.map(i64::cast_unsigned));
+        let collection = match is_history {
             // Other exports may share the table. The marks of gaps have no key.
-            let shard = scan.shards.get(&get(row, 1)?).filter(|_| !key.is_empty());
-            let Some(shard) = shard else { return Ok(()) };
-            let change = Some((*shard, get::<i64>(row, 2)?.cast_unsigned()));
-            let collection = get::<Option<&str>>(row, 5)?.unwrap_or_default();
-            found = FoundRow { change, ..FoundRow::new(collection, &key, content) };
-        }
-        (scan.reading.take)(found)
+            true if shard.is_none() || key.is_empty() => return Ok(()),
+            true => get::<Option<&str>>(row, 5)?.unwrap_or_default(),
+            false => &scan.collection,
+        };
+        let commit = get::<Option<i64>>(row, 6)?
+            .map_or(Commit::Unknown, |id| Commit::Transaction(&scan.table, id));
+        (scan.reading.take)(FoundRow { change, commit, ..FoundRow::new(collection, &key, content) })
     }
 }
 

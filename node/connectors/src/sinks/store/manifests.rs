@@ -43,14 +43,28 @@ impl Manifests {
         if let Some(found) = self.get(number).await? {
             return Ok(Some(found));
         }
+        match self.numbers_after(number).await?.first() {
+            Some(number) => self.get(*number).await,
+            None => Ok(None),
+        }
+    }
+
+    pub(in crate::sinks) async fn newest(&self) -> Result<Option<Manifest>> {
+        match self.numbers_after(0).await?.last() {
+            Some(number) => self.get(*number).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Of the windows that are published, in order.
+    pub(in crate::sinks) async fn numbers_after(&self, number: u64) -> Result<Vec<u64>> {
         let later = self.store.names_after(&self.folder, &self.path(number), usize::MAX).await?;
         let numbers = later
             .iter()
             .filter_map(|it| it.location.filename()?.strip_suffix(".json")?.parse().ok());
-        match numbers.min() {
-            Some(number) => self.get(number).await,
-            None => Ok(None),
-        }
+        let mut numbers = Vec::from_iter(numbers);
+        numbers.sort_unstable();
+        Ok(numbers)
     }
 
     /// Returns the manifest that the window has afterwards: an earlier one stays.

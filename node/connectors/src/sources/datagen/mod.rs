@@ -102,6 +102,10 @@ impl Source for Datagen {
         })
     }
 
+    fn has_reached(&self, position: &[u8], other: &[u8]) -> Option<bool> {
+        Some(decode_position(position).ok()? >= decode_position(other).ok()?)
+    }
+
     async fn stream(&self, spec: &ShardSpec, position: &[u8]) -> Result<Box<dyn ChangeStream>> {
         let shard = self.shard(spec)?;
         let next = decode_position(position)?;

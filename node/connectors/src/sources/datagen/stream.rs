@@ -23,18 +23,27 @@ pub(super) struct DatagenStream {
     next: u64,
     /// The position at which it was opened, and when: what is due counts from here.
     opened: (u64, Instant),
+    /// No change from this one on is pushed.
+    end: u64,
     document: Vec<u8>,
 }
 
 impl DatagenStream {
     pub(super) fn new(shard: Arc<Shard>, next: u64, now_ms: fn() -> i64) -> Self {
-        Self { shard, now_ms, next, opened: (next, Instant::now()), document: Vec::new() }
+        Self {
+            shard,
+            now_ms,
+            next,
+            opened: (next, Instant::now()),
+            end: u64::MAX,
+            document: Vec::new(),
+        }
     }
 
     /// Changes before this one are due.
     fn due(&self) -> u64 {
         let config = &self.shard.config;
-        let end = if config.changes == 0 { u64::MAX } else { config.changes };
+        let end = if config.changes == 0 { u64::MAX } else { config.changes }.min(self.end);
         if config.rate_per_second == 0 {
             return end;
         }
@@ -96,6 +105,11 @@ impl ChangeStream for DatagenStream {
         let moved = self.next > before;
         let position = if moved { encode_position(self.next) } else { Bytes::new() };
         Ok(Read { position, ended: self.has_ended(), losses: Vec::new() })
+    }
+
+    fn end_at(&mut self, position: &[u8]) -> Result<()> {
+        self.end = super::decode_position(position)?;
+        Ok(())
     }
 
     fn passed(&self, seen: &[u8]) -> bool {

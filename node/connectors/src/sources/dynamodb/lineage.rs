@@ -214,6 +214,35 @@ impl Lineage {
         self.positions.get(id)
     }
 
+    /// Whether the record with this number in shard `id` was read.
+    pub(super) fn has_read(&self, id: &str, number: &SequenceNumber) -> bool {
+        match self.positions.get(id) {
+            Some(ShardPosition::After { last, .. }) => number <= last,
+            Some(ShardPosition::Horizon { .. }) => false,
+            Some(ShardPosition::Finished) | None => self.has_finished(id),
+        }
+    }
+
+    /// Whether all records of shard `id` were read that `other` has read.
+    pub(super) fn has_reached_in(&self, id: &str, other: &Self) -> bool {
+        match other.positions.get(id) {
+            Some(ShardPosition::After { last, .. }) => self.has_read(id, last),
+            Some(ShardPosition::Horizon { .. }) => true,
+            Some(ShardPosition::Finished) | None => {
+                self.has_finished(id) || !other.has_finished(id)
+            }
+        }
+    }
+
+    /// The same for all shards.
+    pub(super) fn has_reached(&self, other: &Self) -> bool {
+        self.positions.keys().chain(other.positions.keys()).all(|id| self.has_reached_in(id, other))
+    }
+
+    fn has_finished(&self, id: &str) -> bool {
+        self.positions.get(id).map_or_else(|| !self.is_new(id), |it| *it == ShardPosition::Finished)
+    }
+
     /// `id` is closed in the last listing: after an empty page, it can be polled again at once.
     pub(super) fn is_closed(&self, id: &str) -> bool {
         self.listed.get(id).is_some_and(|shard| shard.closed)

@@ -145,6 +145,11 @@ impl Source for Dynamodb {
         Ok(Box::pin(Table::find(&self.client, &self.config)).await?.items)
     }
 
+    fn has_reached(&self, position: &[u8], other: &[u8]) -> Option<bool> {
+        let (position, other) = (Position::decode(position).ok()?, Position::decode(other).ok()?);
+        (position.stream == other.stream).then(|| position.lineage.has_reached(&other.lineage))
+    }
+
     async fn stream(&self, shard: &ShardSpec, position: &[u8]) -> Result<Box<dyn ChangeStream>> {
         let descriptor = self.descriptor(shard)?;
         let position = Position::decode(position)?;

@@ -6,6 +6,7 @@ use tidegate_proto::v1::Operation;
 use tidegate_proto::{BatchBuilder, Draft};
 
 use super::decode::{self, Item};
+use super::lineage::Lineage;
 use super::position_codec::Descriptor;
 use super::sequence::SequenceNumber;
 use crate::error::{Error, ErrorKind, Result};
@@ -88,6 +89,15 @@ fn no_image() -> Error {
     let why = "a dynamodb stream record has no new image; turn the stream off and on again with \
                the view type NEW_IMAGE or NEW_AND_OLD_IMAGES";
     Error::new(ErrorKind::Config, why)
+}
+
+/// Whether `lineage` has read this record of `shard`. True for one without a number, which [`push`] refuses.
+pub(super) fn is_read(record: &Record, shard: &str, lineage: &Lineage) -> bool {
+    let number = record
+        .dynamodb
+        .as_ref()
+        .and_then(|it| SequenceNumber::parse(it.sequence_number.as_deref()?));
+    number.is_none_or(|number| lineage.has_read(shard, &number))
 }
 
 #[cfg(test)]

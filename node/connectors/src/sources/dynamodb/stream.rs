@@ -54,6 +54,8 @@ pub(super) struct DynamodbStream {
     moved: bool,
     /// An error that occurred after changes that must be returned first.
     failed: Option<Error>,
+    /// No record is returned that this has not read.
+    end: Option<Lineage>,
 }
 
 enum TaskResult {
@@ -81,6 +83,7 @@ impl DynamodbStream {
             losses: Vec::new(),
             moved: false,
             failed: None,
+            end: None,
         }
     }
 
@@ -130,7 +133,9 @@ impl DynamodbStream {
             self.tasks.spawn(async move { TaskResult::Listed(client.list(&stream).await) });
         }
         let mut waiting: Vec<(Instant, String)> = Vec::new();
-        for (id, _) in self.position.lineage.readable() {
+        let lineage = &self.position.lineage;
+        let is_open = |id| self.end.as_ref().is_none_or(|end| !lineage.has_reached_in(id, end));
+        for (id, _) in lineage.readable().filter(|(id, _)| is_open(id)) {
             let known = self.pollers.get(id);
             let due = known.map_or(Some(now), |poller| poller.due(wanted_ms));
             waiting.extend(due.map(|due| (due, id.to_owned())));
@@ -188,13 +193,20 @@ impl DynamodbStream {
         };
         let Some(poller) = self.pollers.get_mut(shard) else { return Ok(()) };
         match result.outcome {
-            Ok(Fetched::Page { records, next }) => {
+            Ok(Fetched::Page { mut records, next }) => {
                 if result.opened {
                     self.check_retention(shard, &position);
                 }
                 let count = records.len();
+                records.retain(|it| {
+                    self.end.as_ref().is_none_or(|end| record::is_read(it, shard, end))
+                });
+                let is_whole = records.len() == count;
                 let newest_ms = self.take_records(shard, records, out)?;
-                self.continue_with(shard, next, count);
+                // A shard whose page was cut is at the end, and is not polled again.
+                if is_whole {
+                    self.continue_with(shard, next, count);
+                }
                 self.note_progress(shard, result.started_ms, count, newest_ms);
             }
             Ok(Fetched::Expired) => poller.reopen(Duration::ZERO),
@@ -348,6 +360,11 @@ impl ChangeStream for DynamodbStream {
         let moved = std::mem::take(&mut self.moved);
         let position = if moved { self.position.encode() } else { Bytes::new() };
         Ok(Read { position, ended: false, losses: std::mem::take(&mut self.losses) })
+    }
+
+    fn end_at(&mut self, position: &[u8]) -> Result<()> {
+        self.end = Some(Position::decode(position)?.lineage);
+        Ok(())
     }
 
     fn passed(&self, seen: &[u8]) -> bool {

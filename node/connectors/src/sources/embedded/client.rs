@@ -161,6 +161,11 @@ impl Source for Embedded {
         })
     }
 
+    fn has_reached(&self, position: &[u8], other: &[u8]) -> Option<bool> {
+        let (position, other) = (Position::decode(position).ok()?, Position::decode(other).ok()?);
+        (position.store == other.store).then_some(position.revision >= other.revision)
+    }
+
     async fn stream(&self, shard: &ShardSpec, position: &[u8]) -> Result<Box<dyn ChangeStream>> {
         let position = Position::decode(position)?;
         let store = self.describe().await?;

@@ -26,6 +26,8 @@ pub(super) struct Stream {
     /// What is left of a response that went beyond the stop.
     rest: Option<ChangesResponse>,
     stop: Option<Search>,
+    /// No later revision is returned.
+    end: u64,
 }
 
 /// The search for the revision of a [`Stop`]. All writes of a commit have the same time.
@@ -48,7 +50,7 @@ impl Stream {
         let responses = source.documents().changes(request).await;
         let responses = responses.map_err(|status| source.explain("read changes", &status))?;
         let (responses, last) = (responses.into_inner(), position.revision);
-        Ok(Self { source, responses, position, last, rest: None, stop: None })
+        Ok(Self { source, responses, position, last, rest: None, stop: None, end: u64::MAX })
     }
 
     async fn response(&mut self, wait: Duration) -> Result<Option<ChangesResponse>> {
@@ -75,11 +77,11 @@ impl Stream {
             (revision, search.is_found) = (changes[0].revision - 1, true);
             self.rest = Some(ChangesResponse { changes, revision: response.revision });
         }
-        for change in &response.changes {
+        for change in response.changes.iter().take_while(|it| it.revision <= self.end) {
             push(out, change)?;
             self.last = change.revision;
         }
-        self.position.revision = revision;
+        self.position.revision = revision.min(self.end);
         Ok(())
     }
 
@@ -113,7 +115,7 @@ impl ChangeStream for Stream {
         wait: Duration,
     ) -> Result<Read> {
         let (before, mut wait) = (self.position.revision, wait);
-        while out.bytes() < bytes_max && !self.has_stopped() {
+        while out.bytes() < bytes_max && !self.has_stopped() && self.position.revision < self.end {
             let Some(response) = self.response(wait).await? else { break };
             self.take(response, out)?;
             // After the first response, take only what has already arrived.
@@ -125,6 +127,11 @@ impl ChangeStream for Stream {
         let moved = self.position.revision != before;
         let position = if moved { self.position.encode() } else { bytes::Bytes::new() };
         Ok(Read { position, ..Read::default() })
+    }
+
+    fn end_at(&mut self, position: &[u8]) -> Result<()> {
+        self.end = Position::decode(position)?.revision.max(self.position.revision);
+        Ok(())
     }
 
     fn stop_at(&mut self, stop: Option<Stop>) {

@@ -163,6 +163,11 @@ impl Source for Mongodb {
         Ok(sizes.iter().map(|(_, size)| size.documents).sum())
     }
 
+    fn has_reached(&self, position: &[u8], other: &[u8]) -> Option<bool> {
+        let (position, other) = (Position::parse(position).ok()?, Position::parse(other).ok()?);
+        Some(!position.is_before(&other.token).ok()?)
+    }
+
     async fn stream(&self, shard: &ShardSpec, position: &[u8]) -> Result<Box<dyn ChangeStream>> {
         let position = Position::parse(position)?;
         Ok(Box::new(stream::open(self, self.client(shard).await?, position).await?))

@@ -43,6 +43,8 @@ pub(super) struct Stream {
     output: Output,
     stop: Option<Stop>,
     has_stopped: bool,
+    /// No later event is returned.
+    end: Option<Position>,
     /// How far the server's clock is ahead of ours.
     ahead_ms: i64,
     _tasks: [OwnedTask<()>; 2],
@@ -91,6 +93,7 @@ pub(super) async fn open(
         output: Output::default(),
         stop: None,
         has_stopped: false,
+        end: None,
         ahead_ms,
         _tasks: [measuring, OwnedTask::spawn(watcher.run())],
     })
@@ -125,6 +128,7 @@ impl Stream {
         while let Some(pending) = portion.events.as_slice().first()
             && self.losses.is_empty()
             && !Output::is_full(out, bytes_max)
+            && !self.ends_before(pending)?
             && !self.stops_before(pending, &mut previous)?
             && self.push(pending, out)?
         {
@@ -145,6 +149,16 @@ impl Stream {
         self.passed = self.passed.max(self.position.reached.saturating_sub(u64::from(!is_idle)));
         self.read_time.raise(self.passed);
         Ok(())
+    }
+
+    /// If it does, no event lies between the last one and the end, so the position moves there.
+    fn ends_before(&mut self, pending: &Pending) -> Result<bool> {
+        let Some(end) = &self.end else { return Ok(false) };
+        let is_later = end.is_before(Event::parse(&pending.event)?.token)?;
+        if is_later {
+            self.position.advance(&end.token)?;
+        }
+        Ok(is_later)
     }
 
     /// `previous` is the cluster time of the event before: the events of a transaction share theirs.
@@ -230,6 +244,11 @@ impl ChangeStream for Stream {
 
     fn passed(&self, seen: &[u8]) -> bool {
         seen <= &self.passed.to_be_bytes()[..]
+    }
+
+    fn end_at(&mut self, position: &[u8]) -> Result<()> {
+        self.end = Some(Position::parse(position)?);
+        Ok(())
     }
 
     fn stop_at(&mut self, stop: Option<Stop>) {

@@ -166,14 +166,14 @@ impl KafkaPublisher {
         let Self { config, of, .. } = self;
         let (topic, key) =
             (names::windows_topic(config, &of.export), names::window_key(config, of, number));
-        if !Topics::new(config, &Producer::new(config, None)?).exists(&topic)? {
-            return Ok(None);
-        }
-        let reader = Reader::find(config, &topic, std::slice::from_ref(&key))?;
-        reader
-            .value(&key)
-            .map(|it| Manifest::parse(it.to_vec().into(), of, &self.place(number)))
-            .transpose()
+        self.read_at(&topic, &key, &self.place(number))
+    }
+
+    /// `place` is for errors.
+    fn read_at(&self, topic: &str, key: &str, place: &str) -> Result<Option<Manifest>> {
+        let reader = Reader::find_in_any(&self.config, topic, &[key.to_owned()])?;
+        let found = reader.as_ref().and_then(|it| it.value(key));
+        found.map(|it| Manifest::parse(it.to_vec().into(), &self.of, place)).transpose()
     }
 }
 
@@ -192,6 +192,15 @@ impl Publisher for KafkaPublisher {
     async fn manifest(&mut self, number: u64) -> Result<Option<Manifest>> {
         let this = self.clone();
         blocking(SYSTEM, move || this.read(number)).await
+    }
+
+    async fn newest(&mut self) -> Result<Option<Manifest>> {
+        let this = self.clone();
+        let (topic, key) = (
+            names::checkpoint_topic(&this.config, &this.of.export),
+            names::last_window_key(&this.config, &this.of),
+        );
+        blocking(SYSTEM, move || this.read_at(&topic, &key, &topic)).await
     }
 
     async fn verify(&mut self, manifest: &Manifest) -> Result<Findings> {

@@ -69,8 +69,9 @@ pub(super) fn records(
             .flatten()
             .filter(|it| **it > range.after)
             .count() as u64;
+        let for_all = counts.changes() - counts.gaps - counts.letters - counts.lane_rows;
         let lacks =
-            (counts.changes() - counts.gaps - counts.letters).saturating_sub(found + parked);
+            if manifest.sample().is_some() { 0 } else { for_all.saturating_sub(found + parked) };
         (all, missing) = (all + found, missing + lacks);
         damage.extend(
             (later > 0).then(|| format!("{later} records of shard {name} are of a later window")),

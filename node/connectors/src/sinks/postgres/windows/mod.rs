@@ -5,7 +5,7 @@ mod apply;
 mod checks;
 mod verify;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tonic::async_trait;
@@ -140,6 +140,9 @@ impl PostgresPublisher {
             return Ok(Err(conflict));
         }
         self.count(due, waiting, &mut content, before.as_ref()).await?;
+        if due.window.counts().letters > 0 {
+            self.count_own(waiting, &mut content).await?;
+        }
         let rows: u64 = waiting.iter().map(|it| it.rows.puts + it.rows.deletes).sum();
         let tables = counted(content.written.len(), "table");
         let summary = format!("{} written or deleted in {tables}", counted(rows, "row"));
@@ -198,6 +201,18 @@ impl PostgresPublisher {
             }
         }
         Ok(Ok(()))
+    }
+
+    /// What a rewind has written to a history belongs to earlier windows.
+    async fn count_own(&self, waiting: &[Waiting], content: &mut Content) -> Result<()> {
+        let histories = waiting.iter().filter(|it| it.rows.layout.mode == Mode::Append);
+        for name in BTreeSet::from_iter(histories.map(|it| &it.rows.table)) {
+            let own =
+                verify::count_in(&self.session, &tables::qualified(&self.schema, name), content)
+                    .await?;
+            content.written.entry(name.clone()).or_default().added = own;
+        }
+        Ok(())
     }
 
     /// Tables are counted when they are new to windows, and after a snapshot, which restores rows that
@@ -262,6 +277,13 @@ impl Publisher for PostgresPublisher {
             return Ok(None);
         }
         Ok(self.last_upto(number).await?.filter(|it| it.window().number == number))
+    }
+
+    async fn newest(&mut self) -> Result<Option<Manifest>> {
+        match self.pending.exists(&self.session).await? {
+            true => self.last_upto(u64::MAX).await,
+            false => Ok(None),
+        }
     }
 
     async fn verify(&mut self, manifest: &Manifest) -> Result<Findings> {

@@ -6,11 +6,14 @@ use super::{Content, Written};
 use crate::error::Result;
 use crate::sinks::Findings;
 use crate::sinks::postgres::client::{Session, get};
-use crate::sinks::postgres::tables;
+use crate::sinks::postgres::{erase, tables};
 use crate::sinks::publisher::counted;
 
 /// The most rows of one table that are named.
 const NAMED_MAX: usize = 10;
+/// Selects the rows of a window.
+const IN_RANGES: &str = "JOIN unnest($1::integer[], $2::bigint[], $3::bigint[]) r (id, after, upto) \
+    ON tidegate_shard = r.id AND tidegate_sequence > r.after AND tidegate_sequence <= r.upto";
 
 /// `latest` is that of the last window. Call this in a transaction with one snapshot.
 pub(super) async fn tables(
@@ -19,7 +22,7 @@ pub(super) async fn tables(
     content: &Content,
     latest: &Content,
 ) -> Result<Findings> {
-    let (mut damage, mut rows) = (Vec::new(), 0);
+    let (mut damage, mut rows, mut all_erased) = (Vec::new(), 0, 0);
     for (name, written) in &content.written {
         let table = tables::qualified(schema, name);
         let existing = tables::existing_columns(session, &table).await?;
@@ -33,10 +36,14 @@ pub(super) async fn tables(
             continue;
         }
         let found = compare(session, &table, content, written, &mut damage).await?;
-        rows += found;
+        let erased = match erase::places(session, schema, name).await? {
+            Some(places) => count_in(session, &places, content).await?,
+            None => 0,
+        };
+        (rows, all_erased) = (rows + found, all_erased + erased);
         let (found, expected) = match latest.rows.get(name) {
             Some(expected) => (count(session, &table).await?, *expected),
-            None => (found, written.added),
+            None => (found, written.added - erased),
         };
         if found != expected {
             damage.push(format!("table {table} has {found} rows in place of {expected}"));
@@ -44,7 +51,19 @@ pub(super) async fn tables(
     }
     let (rows, tables) = (counted(rows, "row"), counted(content.written.len(), "table"));
     let checked = format!("{rows} that no later window has replaced, in {tables}");
-    Ok(Findings { checked, damage })
+    Ok(Findings { checked, damage }.with_erased(all_erased.cast_unsigned()))
+}
+
+/// How many rows of `relation` name a change of the window.
+pub(super) async fn count_in(session: &Session, relation: &str, content: &Content) -> Result<i64> {
+    let (sql, (shards, after, upto)) =
+        (format!("SELECT count(*) FROM {relation} t {IN_RANGES}"), ranges(content));
+    get(&session.one("count the rows of a window", &sql, &[&shards, &after, &upto]).await?, 0)
+}
+
+/// The parameters of [`IN_RANGES`].
+fn ranges(content: &Content) -> (Vec<i32>, Vec<i64>, Vec<i64>) {
+    content.ranges.iter().map(|(shard, (after, upto))| (*shard, *after, *upto)).collect()
 }
 
 pub(super) async fn count(session: &Session, table: &str) -> Result<i64> {
@@ -73,12 +92,9 @@ async fn compare(
          (array_agg(place) FILTER (WHERE differs))[1:{NAMED_MAX}] FROM ( \
          SELECT t.{COLUMN} IS DISTINCT FROM {check} AS differs, \
          format('tidegate_shard = %s AND tidegate_sequence = %s', r.id, tidegate_sequence) AS place \
-         FROM {table} t JOIN unnest($1::integer[], $2::bigint[], $3::bigint[]) r (id, after, upto) \
-         ON tidegate_shard = r.id AND tidegate_sequence > r.after AND tidegate_sequence <= r.upto \
-         OFFSET 0) checked"
+         FROM {table} t {IN_RANGES} OFFSET 0) checked"
     );
-    let shards: Vec<_> = content.ranges.keys().copied().collect();
-    let (after, upto): (Vec<_>, Vec<_>) = content.ranges.values().copied().unzip();
+    let (shards, after, upto) = ranges(content);
     let row = session.one("check the rows of a window", &sql, &[&shards, &after, &upto]).await?;
     let named: Vec<String> = get::<Option<_>>(&row, 2)?.unwrap_or_default();
     let more = get::<i64>(&row, 1)?.cast_unsigned() - named.len() as u64;

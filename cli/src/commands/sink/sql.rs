@@ -1,6 +1,6 @@
-//! `tidegate sink`.
+//! `tidegate sink sql`.
 
-use clap::{Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tidegate_proto::v1::Table;
 
@@ -9,29 +9,27 @@ use crate::commands::window;
 use crate::failure::{Failure, Result};
 use crate::output::{self, Format};
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum SinkCommand {
-    /// Print what opens an export's Delta tables in DuckDB, Spark, Polars and Python
-    #[command(after_help = "Examples:
+pub(super) const EXAMPLE: &str = "Examples:
   tidegate sink sql orders
   tidegate sink sql orders --engine duckdb > views.sql
   tidegate sink sql orders --at 2027-03-24         # all tables as of that midnight, UTC
 
-For a bucket, give the engine its own credentials, region and endpoint.")]
-    Sql {
-        /// Name of the export
-        export: String,
-        /// Only for this engine, so that it can run the output as it is
-        #[arg(long, value_enum)]
-        engine: Option<Engine>,
-        /// Only the tables of this sink
-        #[arg(long)]
-        sink: Option<String>,
-        /// Open all tables at the last window that was cut by then: now, a date, a time such as
-        /// "2027-03-24 09:00" (UTC unless it has an offset), or the number of a window
-        #[arg(long, value_name = "TIME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        at: Option<String>,
-    },
+For a bucket, give the engine its own credentials, region and endpoint.";
+
+#[derive(Debug, Args)]
+pub(crate) struct SqlArgs {
+    /// Name of the export
+    export: String,
+    /// Only for this engine, so that it can run the output as it is
+    #[arg(long, value_enum)]
+    engine: Option<Engine>,
+    /// Only the tables of this sink
+    #[arg(long)]
+    sink: Option<String>,
+    /// Open all tables at the last window that was cut by then: now, a date, a time such as
+    /// "2027-03-24 09:00" (UTC unless it has an offset), or the number of a window
+    #[arg(long, value_name = "TIME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    at: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -66,9 +64,8 @@ struct TableView {
     python: String,
 }
 
-/// Runs a `tidegate sink` command.
-pub(crate) async fn run(command: SinkCommand, mut cluster: Cluster, format: Format) -> Result<()> {
-    let SinkCommand::Sql { export, engine, sink, at } = command;
+pub(super) async fn run(args: SqlArgs, mut cluster: Cluster, format: Format) -> Result<()> {
+    let SqlArgs { export, engine, sink, at } = args;
     let known = cluster.export(&export).await?.sinks;
     let is_wanted = |name: &String| sink.as_ref().is_none_or(|only| only == name);
     if !known.iter().any(|it| it.kind == "delta" && is_wanted(&it.name)) {

@@ -1,0 +1,189 @@
+//! `tidegate export rewind` and `tidegate trace`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+use tidegate_tests::clock::Clock;
+use tidegate_tests::cluster::{Cluster, binaries, machine_lock};
+use tidegate_tests::setup::Setup;
+
+use crate::every_sink::{COLLECTION, EXPORT, EverySink, STATES, TOPIC, last, of_lines};
+use crate::shop::{Shop, assert_history, setting};
+use crate::stage::{assert_refused, run_ok};
+use crate::verify::assert_equal;
+
+/// Notes each write to the table `orders`, and whether that went back to an older version.
+const WATCH: &str = "CREATE TABLE writes (key text, is_older boolean);
+    CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO public.writes VALUES (NEW.key, (NEW.document->'version') < (OLD.document->'version'));
+        RETURN NEW; END $$;
+    CREATE TRIGGER note AFTER INSERT OR UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION note()";
+
+/// Three nodes whose clock is behind by so many minutes.
+pub(crate) async fn cluster_behind(clock: &Clock, minutes: i64) -> Cluster {
+    clock.set(-60 * minutes).unwrap();
+    let setup = |_| Setup { environment: clock.environment().unwrap(), ..Setup::on_loopback() };
+    Cluster::start_with(&binaries(), (0..3).map(setup).collect(), "").await
+}
+
+/// Its library cannot wait under a faked clock.
+pub(crate) fn without_kafka(settings: &str) -> &str {
+    settings.split_once("[[sink]]\nname = 'kafka'").unwrap().0
+}
+
+fn rewind(cluster: &Cluster, flags: &str) -> Value {
+    let output = cluster
+        .cli(&Vec::from_iter(["export", "rewind", EXPORT].into_iter().chain(flags.split(' '))));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// How many commits of sinks other than `postgres` came within a second of their capture, and of how many.
+async fn commits(cluster: &Cluster, nodes: &[usize]) -> [u64; 2] {
+    let mut metrics = String::new();
+    for number in nodes {
+        metrics += &cluster.http_get(*number, "/metrics").await.unwrap();
+    }
+    ["le=\"1\"", "le=\"+Inf\""].map(|bound| {
+        let lines =
+            metrics.lines().filter(|it| it.starts_with("tidegate_delivery_lag_seconds_bucket"));
+        let lines = lines.filter(|it| it.contains(bound) && !it.contains("\"postgres\""));
+        lines.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    })
+}
+
+/// Of the keys that begin with `k1`, 10 to 14 were last written before the hour, and 15 to 19 within it.
+#[expect(clippy::print_stdout, reason = "it shows what was checked")]
+async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
+    let query = |sql: &str| sinks.database.query(sql).trim().to_owned();
+    query(&format!(
+        "UPDATE {COLLECTION} SET document = document || '{{\"total\": 0}}' WHERE key ~ '^k[12].$'; {WATCH}"
+    ));
+    let before = commits(cluster, &[0, 1, 2]).await;
+    rewind(cluster, "--to 1h --sink postgres --keys k1 --changes-per-second 40 --no-wait");
+    assert_refused(
+        &cluster.cli(&["export", "rewind", EXPORT, "--to", "5m"]),
+        3,
+        &["being rewound"],
+    );
+    let changes =
+        |it: &Cluster| rewind(it, "--show --no-wait")["sinks"][0]["changes"].as_u64().unwrap();
+    cluster.until("it is under way", |it| changes(it) >= 300).await;
+    let after = commits(cluster, &[0, 1, 2]).await;
+    for _ in 0..2 {
+        cluster.until("a kill loses no spool", |it| it.up() == 3 && it.has_copies(EXPORT)).await;
+        assert_eq!(rewind(cluster, "--show --no-wait")["state"], "running");
+        cluster.crash(cluster.busiest(EXPORT)).await;
+    }
+    let done = rewind(cluster, "--show");
+    let mended = "SELECT string_agg(key, ' ' ORDER BY key) FROM orders WHERE key ~ '^k[12].$' AND document->'total' <> '0'";
+    assert_eq!(query(mended), "k15 k16 k17 k18 k19");
+    assert_eq!(
+        query("SELECT count(*) FROM writes WHERE key ~ '^k..?$'"),
+        "5",
+        "each was written once"
+    );
+    println!(
+        "{} changes again through 2 kills; until the first, {} of {} commits of the other sinks took less than a second",
+        done["sinks"][0]["changes"],
+        after[0] - before[0],
+        after[1] - before[1],
+    );
+}
+
+/// Each change of the topic is there again, in order, and says so.
+fn assert_topic(sinks: &EverySink, shop: &Shop) {
+    let (again, first): (Vec<_>, Vec<_>) = sinks
+        .broker
+        .read(TOPIC)
+        .into_iter()
+        .partition(|it| it.headers.contains_key("tidegate.rewind"));
+    assert!(again.iter().all(|it| it.headers["tidegate.rewind"] == "2"));
+    let [again, first] = [again, first]
+        .map(|all| of_lines(all.iter().filter_map(|it| it.value.as_ref()?.parse().ok())));
+    let mut expected = shop.history();
+    assert_history("kafka", &first, &expected);
+    expected.retain(|key, _| key.starts_with("k2"));
+    assert_history("kafka", &again, &expected);
+}
+
+fn assert_trace(cluster: &Cluster) {
+    let trace = cluster.json(&["trace", EXPORT, "k25"]);
+    let all = |list: &Value, name: &str| {
+        Vec::from_iter(list.as_array().unwrap().iter().map(|it| it[name].clone()))
+    };
+    let (from, sequences) = (all(&trace["changes"], "from"), all(&trace["changes"], "sequence"));
+    assert_eq!(from[..3], ["snapshot", "stream", "stream"], "{trace:#}");
+    assert!(from.len() > 3 && from[3..].iter().all(|it| it == "rewind"), "{trace:#}");
+    assert_eq!(
+        BTreeSet::from_iter(all(&trace["changes"], "position")[..3].iter().map(Value::to_string))
+            .len(),
+        3
+    );
+    assert!(
+        trace["changes"][0]["schema"] == 1 && trace["changes"][0]["sinks"]["lake"] == "delivered"
+    );
+    for sink in trace["sinks"].as_array().unwrap() {
+        let (name, commits) = (sink["sink"].as_str().unwrap(), all(&sink["rows"], "commit"));
+        assert!(!commits.is_empty() && commits.iter().all(|it| it != ""), "{sink:#}");
+        if STATES.contains(&name) {
+            assert_eq!(commits.len(), 1, "{sink:#}");
+        } else {
+            assert_eq!(all(&sink["rows"], "sequence")[..3], sequences[..3], "{sink:#}");
+        }
+    }
+    assert_refused(
+        &cluster.cli(&["trace", EXPORT, "nobody", "--spool-only"]),
+        1,
+        &["nothing has this key"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_writes_again_through_kills_and_shows_no_older_state() {
+    let (_lock, folder) = (machine_lock().await, tempfile::tempdir().unwrap());
+    let clock = Clock(folder.path().join("clock"));
+    let (shop, mut cluster, sinks) =
+        tokio::join!(Shop::start(2000), cluster_behind(&clock, 70), EverySink::start());
+    let settings = sinks.settings(&cluster);
+    shop.export(&cluster, without_kafka(&settings));
+    for (minutes, numbers) in
+        [(50, Vec::from_iter(10..30)), (0, Vec::from_iter((15..30).chain(1000..2000)))]
+    {
+        let captured = cluster.captured(EXPORT) + numbers.len() as u64;
+        shop.write(numbers).await;
+        cluster.until("they are captured", |it| it.captured(EXPORT) >= captured).await;
+        clock.set(-60 * minutes).unwrap();
+        tokio::time::sleep(Duration::from_millis(2100)).await;
+    }
+    shop.export(&cluster, &settings);
+    shop.under_load(setting("RATE", 200), one_table_by_an_hour(&mut cluster, &sinks));
+
+    cluster.until("all nodes are up", |it| it.up() == 3).await;
+    assert_refused(
+        &cluster.cli(&["export", "rewind", EXPORT, "--to", "1h", "--sink", "lake"]),
+        3,
+        &["never change"],
+    );
+    assert_refused(
+        &cluster.cli(&["export", "rewind", EXPORT, "--to", "soon"]),
+        3,
+        &["window:NUMBER"],
+    );
+    sinks.database.query("DELETE FROM log WHERE key ~ '^k2' AND tidegate_sequence % 2 = 0");
+    assert_eq!(rewind(&cluster, "--to earliest --keys k2")["state"], "done");
+    run_ok(
+        &cluster,
+        &["export", "rewind", EXPORT, "--to", "2h", "--sink", "postgres", "--sink", "log"],
+    );
+    assert_equal(&cluster, EXPORT);
+    assert_eq!(sinks.database.query("SELECT count(*) FROM writes WHERE is_older").trim(), "0");
+    let expected = shop.history();
+    for sink in ["lake", "files", "history", "log"] {
+        assert_history(sink, &sinks.history(&cluster, sink), &expected);
+    }
+    assert!(sinks.rows(&cluster, "tables") == last(&expected));
+    assert_topic(&sinks, &shop);
+    assert_trace(&cluster);
+}
