@@ -20,6 +20,7 @@ mod exports;
 mod gaps;
 mod letters;
 mod level;
+mod mending;
 mod nodes;
 mod random;
 mod schemas;

@@ -98,10 +98,17 @@ fn assert_gone(cluster: &Cluster, sinks: &EverySink, window: &str) {
     assert!(
         audit.contains(erasure(cluster)["keys"][0].as_str().unwrap()) && !audit.contains(PERSON)
     );
-    let verified = cluster.cli(&["window", "verify", EXPORT, window]);
-    let said = String::from_utf8_lossy(&verified.stdout);
-    assert!(verified.status.success() && said.matches("erased").count() == 3, "{said}");
-
+    // The table with one row per key no longer has that version.
+    let verified = cluster.json(&["window", "verify", EXPORT, window]);
+    for sink in ["files", "history", "log"] {
+        let mut checks = verified["checks"].as_array().unwrap().iter();
+        let check = checks.find(|it| it["name"].as_str().unwrap().ends_with(sink)).unwrap();
+        assert!(
+            check["passed"] == true
+                && check["detail"].as_str().unwrap().ends_with("1 change erased"),
+            "{check:#}"
+        );
+    }
     println!(
         "searched {:?} files of the nodes with their sinks, of PostgreSQL and of Kafka",
         places.map(|it| all_files(it).len())

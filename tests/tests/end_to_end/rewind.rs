@@ -1,6 +1,7 @@
 //! `tidegate export rewind` and `tidegate trace`.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -39,18 +40,14 @@ fn rewind(cluster: &Cluster, flags: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// How many commits of sinks other than `postgres` came within a second of their capture, and of how many.
-async fn commits(cluster: &Cluster, nodes: &[usize]) -> [u64; 2] {
-    let mut metrics = String::new();
-    for number in nodes {
-        metrics += &cluster.http_get(*number, "/metrics").await.unwrap();
-    }
-    ["le=\"1\"", "le=\"+Inf\""].map(|bound| {
-        let lines =
-            metrics.lines().filter(|it| it.starts_with("tidegate_delivery_lag_seconds_bucket"));
-        let lines = lines.filter(|it| it.contains(bound) && !it.contains("\"postgres\""));
-        lines.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
-    })
+/// The longest of any shard at any sink other than `postgres`, in milliseconds.
+fn lag_of_others(cluster: &Cluster) -> u64 {
+    let shards = cluster.shards(EXPORT);
+    let others = shards
+        .iter()
+        .flat_map(|it| it["sinks"].as_array().unwrap())
+        .filter(|it| it["sink"] != "postgres");
+    others.filter_map(|it| it["lag_ms"].as_u64()).max().unwrap_or(0)
 }
 
 /// Of the keys that begin with `k1`, 10 to 14 were last written before the hour, and 15 to 19 within it.
@@ -60,7 +57,6 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
     query(&format!(
         "UPDATE {COLLECTION} SET document = document || '{{\"total\": 0}}' WHERE key ~ '^k[12].$'; {WATCH}"
     ));
-    let before = commits(cluster, &[0, 1, 2]).await;
     rewind(cluster, "--to 1h --sink postgres --keys k1 --changes-per-second 40 --no-wait");
     assert_refused(
         &cluster.cli(&["export", "rewind", EXPORT, "--to", "5m"]),
@@ -69,8 +65,12 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
     );
     let changes =
         |it: &Cluster| rewind(it, "--show --no-wait")["sinks"][0]["changes"].as_u64().unwrap();
-    cluster.until("it is under way", |it| changes(it) >= 300).await;
-    let after = commits(cluster, &[0, 1, 2]).await;
+    let lags = Mutex::new(Vec::new());
+    let is_under_way = |it: &Cluster| {
+        lags.lock().unwrap().push(lag_of_others(it));
+        changes(it) >= 300
+    };
+    cluster.until("it is under way", is_under_way).await;
     for _ in 0..2 {
         cluster.until("a kill loses no spool", |it| it.up() == 3 && it.has_copies(EXPORT)).await;
         assert_eq!(rewind(cluster, "--show --no-wait")["state"], "running");
@@ -84,11 +84,13 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
         "5",
         "each was written once"
     );
+    let mut lags = lags.into_inner().unwrap();
+    lags.sort_unstable();
     println!(
-        "{} changes again through 2 kills; until the first, {} of {} commits of the other sinks took less than a second",
+        "{} changes again through 2 kills; until the first, the slowest other sink lagged by {} ms (median), {} ms at most",
         done["sinks"][0]["changes"],
-        after[0] - before[0],
-        after[1] - before[1],
+        lags[lags.len() / 2],
+        lags[lags.len() - 1],
     );
 }
 

@@ -60,7 +60,7 @@ pub struct Findings {
 
 impl Findings {
     /// Says that so many changes of the window were erased since.
-    #[cfg(any(feature = "jsonl", feature = "postgres"))]
+    #[cfg(any(feature = "delta", feature = "jsonl", feature = "postgres"))]
     pub(super) fn with_erased(mut self, changes: u64) -> Self {
         if changes > 0 {
             self.checked += &format!("; {} erased", counted(changes, "change"));

@@ -14,6 +14,7 @@ mod columns;
 mod compact;
 mod config;
 mod erase;
+mod expired;
 mod file;
 mod index;
 mod journal;

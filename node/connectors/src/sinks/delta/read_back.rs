@@ -53,16 +53,6 @@ impl DeltaReadBack {
         Ok(Self { config, store, export: export.to_owned(), tables })
     }
 
-    /// Its live rows; `None` if it is missing.
-    async fn fetch(&self, paths: &Paths, file: &Add) -> Result<Option<OldFile>> {
-        let dead = match &file.deletion_vector {
-            Some(vector) => vectors::read(&self.store, paths, vector).await?,
-            None => RoaringTreemap::new(),
-        };
-        let path = paths.file(&file.path);
-        Ok(self.store.get(&path).await?.map(|bytes| OldFile { path, bytes, dead }))
-    }
-
     /// Returns whether all of it decodes. CPU-bound.
     fn take_file(&self, file: &OldFile, collection: &str, reading: &Reading) -> Result<bool> {
         let Ok(reader) = file::open(file).and_then(ParquetRecordBatchReaderBuilder::build) else {
@@ -147,7 +137,7 @@ impl ReadBack for DeltaReadBack {
             let paths = Paths::new(&self.export, &names::table(collection));
             let files = newest(&self.store, &paths).await?.state()?.files.clone();
             for file in files.values() {
-                let Some(file) = self.fetch(&paths, file).await? else {
+                let Some(file) = fetch(&self.store, &paths, file).await? else {
                     coverage.damage.push(format!("{} is missing", paths.file(&file.path)));
                     continue;
                 };
@@ -164,7 +154,17 @@ impl ReadBack for DeltaReadBack {
     }
 }
 
-async fn newest(store: &Store, paths: &Paths) -> Result<Log> {
+/// Its live rows; `None` if it is missing.
+pub(super) async fn fetch(store: &Store, paths: &Paths, file: &Add) -> Result<Option<OldFile>> {
+    let dead = match &file.deletion_vector {
+        Some(vector) => vectors::read(store, paths, vector).await?,
+        None => RoaringTreemap::new(),
+    };
+    let path = paths.file(&file.path);
+    Ok(store.get(&path).await?.map(|bytes| OldFile { path, bytes, dead }))
+}
+
+pub(super) async fn newest(store: &Store, paths: &Paths) -> Result<Log> {
     let mut log = Log::new(store.clone(), paths.clone(), Tombstones::Skipped);
     log.refresh().await.map(|()| log)
 }

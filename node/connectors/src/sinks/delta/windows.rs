@@ -7,10 +7,11 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tonic::async_trait;
 
+use super::config::Shape;
 use super::journal::Journal;
 use super::log::{self, Log, Tombstones};
 use super::names::{self, Paths};
-use super::{Delta, REQUESTS_MAX, keeper, vectors};
+use super::{Delta, REQUESTS_MAX, expired, keeper, vectors};
 use crate::error::{ErrorKind, Result};
 use crate::kit::{OwnedTask, clock};
 use crate::sinks::publisher::{counted, expect};
@@ -200,6 +201,10 @@ impl Publisher for DeltaPublisher {
         if manifest.window().sealed_ms < self.sink.config.expiry_ms(clock::now_ms())
             && !damage.is_empty()
         {
+            if self.sink.config.shape == Shape::Changes {
+                let paths = tables.keys().map(|name| Paths::new(&self.manifests.of.export, name));
+                return expired::verify(&self.store, paths.collect(), manifest).await;
+            }
             damage.insert(0, "the window is older than the sink's `retention-hours`".to_owned());
         }
         let checked =
