@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::batch::{BatchBuilder, Stamp, Told};
+use crate::batch::BatchBuilder;
 use crate::document::{Dictionary, Part};
 use crate::draft::Draft;
 use crate::frame::{Codec, Frame, FrameError};
+use crate::stamp::{Stamp, Told};
 use crate::v1::{Change, ChangeBatch, Details, Failure, Letter, Operation, Rewound};
 
 impl ChangeBatch {

@@ -21,12 +21,13 @@ mod progress; // adding up progress
 mod rewind; // how far a rewind is
 pub mod schema; // adding to a schema
 mod shard; // methods of `Shard`
+mod stamp; // what an owner adds to a batch
 mod token; // positions in a feed
 mod verification; // what follows from the results of verifications
 pub mod window; // counts and hashes of windows
 mod wire; // encoding of gRPC messages
 
-pub use batch::{BatchBuilder, Pending, Stamp, Told};
+pub use batch::{BatchBuilder, Pending};
 pub use changes::Documents;
 pub use decimal::{DIGITS_MAX, Decimal};
 pub use document::{DocumentError, Value, content_hash};
@@ -36,6 +37,7 @@ pub use frame::{Codec, Frame, FrameError, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 pub use ids::{Epoch, NodeId, Sequence};
 pub use key::{KEY_BYTES_MAX, Key, KeyError, KeyPart};
 pub use progress::absorb;
+pub use stamp::{Stamp, Told};
 pub use token::{Token, TokenError};
 
 /// Messages and services of package `tidegate.v1`, generated from `proto/`.

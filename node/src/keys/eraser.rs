@@ -138,6 +138,8 @@ impl Eraser {
         let remains =
             config.settings().erase(&verify::sinks::name(control, export, sink), erasing).await?;
         let again = || Remains { why: "it is read again, to be sure".to_owned(), until_ms: 0 };
+        // No long wait begins before readers find nothing: a compaction may have copied the rows meanwhile.
+        let remains = remains.filter(|it| found.is_empty() || it.until_ms == 0);
         Ok(remains.or_else(|| (!found.is_empty()).then(again)))
     }
 
@@ -167,7 +169,7 @@ impl Eraser {
     fn put_off(&mut self, erasure: &Erasure, sink: &str, started: Instant, until_ms: i64) {
         let (at, wait) =
             self.due.entry((erasure.number, sink.to_owned())).or_insert((started, Duration::ZERO));
-        *wait = (*wait * 2).clamp(RETRY, RETRY_MAX);
+        *wait = (*wait + *wait / 4).clamp(RETRY, RETRY_MAX);
         let asked = Duration::from_millis(u64::try_from(until_ms - clock::now_ms()).unwrap_or(0));
         *at = Instant::now() + asked.max(*wait).max(started.elapsed() * REST);
     }

@@ -78,7 +78,7 @@ pub(crate) fn waits(state: &State, export: &Export, erasure: &Erasure) -> Vec<St
         true => [
             nodes(
                 &|it| !truncated.contains(&it.id),
-                "the spool has them until the export's [retention] is over, and nothing holds it back",
+                "its spool keeps them for the export's [retention], or for whoever is behind",
             ),
             nodes(
                 &|it| truncated.contains(&it.id) && !compacted.contains(&it.id),

@@ -144,6 +144,8 @@ async fn an_erased_key_is_in_no_file() {
                 && waits.iter().all(|it| it.as_str().unwrap().contains("retention-hours"))
         };
         cluster.until("only old versions of Delta tables have it", waits_for_delta).await;
+        // Their `retention-hours` begin when a window shows the rewritten files.
+        cut_of(&cluster, EXPORT);
     });
     run_ok(&cluster, &["window", "verify", EXPORT, &window]);
     cluster.apply(&shop.spec(without_kafka(&settings)));

@@ -9,8 +9,9 @@ use tidegate_raft_store::State;
 use tonic::Status;
 
 use crate::api::admin::names;
+use crate::clock;
+use crate::config;
 use crate::log::exchange::Exchange;
-use crate::{clock, config};
 
 const TEXT_BYTES_MAX: usize = 300;
 const FORMS: &str = "write a duration such as 90m, a time such as \"2027-03-24 09:00\" in UTC, \

@@ -1,5 +1,6 @@
 //! Finds the newest change of each key, for a table: reads the log backwards, and remembers the keys that
 //! have a later one. If those are too many, it reads the log once for each range of their hashes.
+//! Keys that were written before their range was split off are then written again.
 
 use std::collections::HashSet;
 
