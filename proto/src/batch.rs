@@ -12,7 +12,7 @@ use crate::draft::Draft;
 use crate::frame::{Codec, Frame, LETTERS};
 use crate::ids::Sequence;
 use crate::stamp::{Stamp, Told};
-use crate::v1::{Change, ChangeBatch, Details, Operation};
+use crate::v1::{ChangeBatch, Details, Operation};
 use crate::window::Counter;
 
 /// Changes in the order in which they were pushed, in one reusable buffer.

@@ -24,17 +24,17 @@ const ISSUER: &str = "https://login.example/";
 /// What a viewer may call, by the last part of the path.
 const VIEWER: &str = "Status ListExports ListShards ListNodes ListGaps PlanRebalance Doctor \
                       ListTables ListWindows GetWindow ListLetters ListSubscriptions \
-                      GetVerification ServerReflectionInfo metrics readyz";
+                      GetVerification GetRewind ListErasures ServerReflectionInfo metrics readyz";
 /// What an operator may call, too.
 const OPERATOR: &str = "Plan Apply SetExportState SetExportRate DeleteExport MoveShard SplitShard \
                         SetPosition StartSnapshot PauseSnapshot CancelSnapshot RepairGap CordonNode \
                         ListSchemas CutWindow LeaveOutShard VerifyWindow ReplayLetters PurgeLetters \
                         ResetSubscription DeleteSubscription TryTransforms StartVerification \
-                        CancelVerification";
+                        CancelVerification StartRewind CancelRewind EraseKeys";
 /// What an admin may call, too. The rest is for nodes.
 const ADMIN: &str = "PromoteNode RemoveNode InviteNode FinishUpgrade ListAccess GrantAccess \
                      RevokeAccess RequireAccess CreateToken ListAudit Subscribe ReadLetters \
-                     ListDifferences";
+                     ListDifferences TraceKey TakeBackup RestoreExport";
 /// Only shows that the node is alive.
 const ANYONE: &str = "Check Watch livez";
 const FEED: &str = "/tidegate.v1.Feed/Subscribe";
