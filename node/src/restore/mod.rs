@@ -9,6 +9,7 @@
 //! A backup only says which shards there are. Where each continues, the sinks say.
 
 mod ask; // opens the sinks
+mod place; // how far one sink is in the source
 mod shard; // where one shard continues
 
 use std::collections::{BTreeMap, BTreeSet};

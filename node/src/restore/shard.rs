@@ -7,6 +7,7 @@ use tidegate_connectors::sinks::Committed;
 use tidegate_proto::Epoch;
 use tidegate_proto::v1::{Ahead, Checkpoint, Gap, Joined, Progress, Rewound, Shard, SnapshotState};
 
+use super::place::place;
 use crate::capture::restart::{anchored, record_of};
 use crate::clock;
 use crate::config::SnapshotMode;
@@ -46,7 +47,11 @@ impl Restart<'_> {
             return Ok(None);
         }
         let sinks = self.job.spec.sinks()?.into_iter().map(|it| it.name);
-        let places = Vec::from_iter(sinks.map(|sink| (self.place(&before, &sink), sink)));
+        let wants_rows = self.job.spec.snapshot.mode == SnapshotMode::Initial;
+        let places = Vec::from_iter(sinks.map(|sink| {
+            let place = place(&before, &sink, &self.committed, wants_rows);
+            (place.filter(|_| !self.lacking.contains(&sink)), sink)
+        }));
         let groups = self.groups(&places)?;
         let captured = before.captured.clone().unwrap_or_default();
         let first =
@@ -127,45 +132,6 @@ impl Restart<'_> {
             at_ms,
             ..Checkpoint::default()
         }
-    }
-
-    /// How far a sink is in the source; `None` if it needs all rows.
-    fn place(&self, shard: &Shard, sink: &str) -> Option<Checkpoint> {
-        let captured = shard.captured.clone().unwrap_or_default();
-        let recorded = shard.delivered.get(sink).cloned().unwrap_or_default();
-        let joined = shard.joined.get(sink).copied().unwrap_or_default();
-        let has = match self.committed.get(sink) {
-            _ if self.lacking.contains(sink) => return None,
-            None => recorded,
-            // It had skipped changes, and has got none since.
-            Some(said)
-                if recorded.sequence <= joined.after
-                    && !shard.is_ahead(sink)
-                    && said.as_ref().map_or(0, |it| it.sequence.0) <= joined.after =>
-            {
-                recorded
-            }
-            Some(Some(said)) if said.sequence.0 > 0 => Checkpoint {
-                sequence: said.sequence.0,
-                progress: Some(said.progress.clone()),
-                ..Checkpoint::default()
-            },
-            Some(_) if recorded.sequence == 0 => recorded,
-            Some(_) => return None,
-        };
-        // The anchor may be long gone from the source.
-        let wants_rows = self.job.spec.snapshot.mode == SnapshotMode::Initial;
-        if has.sequence == 0 && (shard.anchor.is_none() || (captured.sequence > 0 && wants_rows)) {
-            return None;
-        }
-        // The shard may have moved on without a change.
-        let has_all = has.sequence == captured.sequence && !shard.is_ahead(sink);
-        let has = anchored(if has_all { captured } else { has }, shard);
-        let progress = has.progress.as_ref()?;
-        let has_rows = joined.round == 0
-            || (joined.until > 0 && has.sequence >= joined.until)
-            || (progress.round >= joined.round && progress.snapshot() == SnapshotState::Complete);
-        (has_rows && !joined.lacks && !shard.set_aside.contains_key(sink)).then_some(has)
     }
 
     /// In the order of the source; only one if that cannot be told.
