@@ -101,6 +101,7 @@ const RULES: &[(&str, &[(&str, Rule)])] = &[
             ("CancelVerification", Rule::Role(Operator)),
             ("ListDifferences", Rule::Feed),
             ("AskReader", Rule::Node),
+            ("Assist", Rule::Node),
         ],
     ),
     // A backup has the secrets that export files contain, and the keys of erasures' hashes.

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use futures::stream::{BoxStream, StreamExt as _};
 use tidegate_connectors::kit::blocking;
 use tidegate_proto::v1::verifications_server::Verifications;
 use tidegate_proto::v1::{
-    AskReaderRequest, AskReaderResponse, CancelVerificationRequest, Export, GetVerificationRequest,
-    GetVerificationResponse, ListDifferencesRequest, ListDifferencesResponse, Node, NodeState,
-    StartVerificationRequest, Verification, VerifyEnd, VerifyOrder, command,
+    AskReaderRequest, AskReaderResponse, AssistRequest, AssistResponse, CancelVerificationRequest,
+    Export, GetVerificationRequest, GetVerificationResponse, ListDifferencesRequest,
+    ListDifferencesResponse, Node, NodeState, StartVerificationRequest, Verification, VerifyEnd,
+    VerifyOrder, command,
 };
 use tidegate_raft_store::State;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use crate::access::Caller;
 use crate::api::admin::names;
@@ -31,6 +33,8 @@ pub(crate) struct VerificationsService(pub(crate) Verifier);
 
 #[async_trait]
 impl Verifications for VerificationsService {
+    type AssistStream = BoxStream<'static, Result<AssistResponse, Status>>;
+
     async fn start_verification(
         &self,
         request: Request<StartVerificationRequest>,
@@ -109,6 +113,13 @@ impl Verifications for VerificationsService {
     async fn ask_reader(&self, request: Request<AskReaderRequest>) -> Answer<AskReaderResponse> {
         let answer = readers::answer(&self.0.context, request.into_inner()).await;
         Ok(Response::new(AskReaderResponse { sequence: answer.map_err(|error| status(&error))? }))
+    }
+
+    async fn assist(
+        &self,
+        request: Request<Streaming<AssistRequest>>,
+    ) -> Answer<Self::AssistStream> {
+        Ok(Response::new(self.0.assist(request.into_inner()).boxed()))
     }
 }
 

@@ -79,9 +79,10 @@ impl Peers {
         self.channel(Purpose::Control, address).map(AdminClient::new)
     }
 
-    /// A client for verifications, whose repairs are changes.
+    /// A client for verifications, whose repairs and digests are as large as changes.
     pub(crate) fn verifications(&self, address: &str) -> Result<VerificationsClient<Channel>> {
-        self.channel(Purpose::Changes, address).map(VerificationsClient::new)
+        let channel = self.channel(Purpose::Changes, address)?;
+        Ok(VerificationsClient::new(channel).max_decoding_message_size(self.message_bytes))
     }
 
     /// A client for batches.

@@ -2,7 +2,7 @@
 
 use tidegate_connectors::sinks::{Content, FoundRow};
 
-/// Stored only while a verification runs.
+/// Stored only while a verification runs; see [`FORMAT`](super::messages::FORMAT).
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Entry {
     #[prost(fixed64, tag = "1")]
@@ -36,7 +36,7 @@ pub(super) struct Entry {
 /// Where a page of the source begins, so that it can be read again.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct PageStart {
-    /// From 0, in the order in which they were read.
+    /// No other page of the verification has it.
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(uint32, tag = "2")]
@@ -65,6 +65,13 @@ impl Record for Entry {
 impl Record for PageStart {
     fn id(&self) -> u128 {
         self.number.into()
+    }
+}
+
+impl PageStart {
+    /// Whether both begin at the same row.
+    pub(super) fn is_at(&self, other: &Self) -> bool {
+        (self.shard, self.chunk, &self.cursor) == (other.shard, other.chunk, &other.cursor)
     }
 }
 

@@ -11,7 +11,7 @@ use tidegate_proto::v1::Operation;
 
 use super::SYSTEM;
 use super::entry::Entry;
-use super::look::Notes;
+use super::notes::Notes;
 
 /// Notes the changes of a shard after `needed.start` up to `needed.end`, and as far as they are retained,
 /// those after `wanted`. `Gone` if needed ones are not.

@@ -1,20 +1,21 @@
 //! Compares one sink, once: reads it, then the changes that were captured meanwhile, and judges each key.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tidegate_connectors::error::Result;
-use tidegate_connectors::kit::{blocking, unfinished};
-use tidegate_connectors::sinks::{Content, Coverage, FoundRow, Keeps, Reading, key_hash};
+use tidegate_connectors::kit::blocking;
+use tidegate_connectors::sinks::{Content, Coverage, FoundRow, Keeps, key_hash};
 use tidegate_proto::Key;
 use tidegate_proto::v1::{Comparison, Difference, DifferenceKind as Kind, DifferenceState, Shard};
 use tidegate_raft_store::State;
 
-use super::entry::Entry;
+use super::entry::{Entry, Record as _};
 use super::judge::{Finding, Judge, Known, Verdict};
+use super::messages::{Findings, FoundKey, Terms};
+use super::notes::OpenNotes;
 use super::run::{Run, Target};
-use super::scan::Scanned;
 use super::spill::{Sorted, Spill};
 use super::{SYSTEM, logged, readers, sinks};
 use crate::config::SnapshotMode;
@@ -54,42 +55,28 @@ pub(super) struct Suspect {
     state: DifferenceState,
 }
 
-/// Takes the entries of a sink, or of the spool, from any thread.
-pub(super) struct Notes {
-    pub(super) run: Arc<Run>,
-    target: usize,
-    /// `None` for all keys.
-    only: Option<Arc<HashSet<u128>>>,
-    /// Taken when the look ends or is dropped, which stops those who still read.
-    spill: Mutex<Option<Spill>>,
-    /// Those of the batches that it was given.
-    collections: Mutex<BTreeSet<String>>,
-}
-
-pub(super) struct OpenNotes(pub(super) Arc<Notes>);
-
-/// `upto` is [`Judge::upto`]. With `only`, the counts mean nothing.
+/// `source` has the entries that `terms` describe. With only some keys, the counts mean nothing.
 pub(super) async fn look(
     run: &Arc<Run>,
-    scanned: &Arc<Scanned>,
     target: usize,
-    upto: &[u64],
-    only: Option<Arc<HashSet<u128>>>,
+    terms: &Terms,
+    mut source: Spill,
 ) -> Result<Look> {
     let (control, sink) = (&run.context.control, &run.targets[target]);
+    let (Terms { from, upto, collections, .. }, only) = (terms, terms.ids().map(Arc::new));
     let again = if only.is_some() { " again" } else { "" };
     let shards = until_delivered(run, sink, upto).await?;
     let mut parked = control.read(|state| parked_keys(state, run, sink));
 
     run.doing.begin(format!("reads sink {}{again}", sink.name));
-    let found = OpenNotes::new(run, target, only.clone(), "found").await?;
+    let found = OpenNotes::new(run, target, only.clone()).await?;
     let Coverage { keeps, may_repeat, mut damage } =
-        found.read_sink(&shards, run.collections(scanned)).await?;
+        found.read_sink(&shards, run.collections(collections.iter().cloned())).await?;
 
     run.doing.begin(format!("reads the changes that sink {} should have", sink.name));
     let ends = readers::ends(&run.context, &run.shards, false).await?;
-    let changes = OpenNotes::new(run, target, only.clone(), "logged").await?;
-    for ((index, shard), (from, end)) in (0..).zip(&shards).zip(scanned.from.iter().zip(&ends)) {
+    let changes = OpenNotes::new(run, target, only.clone()).await?;
+    for ((index, shard), (from, end)) in (0..).zip(&shards).zip(from.iter().zip(&ends)) {
         let joined = shard.joined.get(&sink.name).map_or(0, |it| it.after).min(*from);
         let wanted = if keeps == Keeps::Changes { joined } else { *from };
         logged::read(&changes.0, index, wanted, *from..*end).await?;
@@ -98,15 +85,14 @@ pub(super) async fn look(
 
     run.doing.begin(format!("compares sink {}{again}", sink.name));
     let lacks_rows = run.job.spec.snapshot.mode == SnapshotMode::Never;
-    let judge =
-        Judge { from: scanned.from.clone(), upto: upto.to_vec(), keeps, may_repeat, lacks_rows };
+    let judge = Judge { from: from.clone(), upto: upto.clone(), keeps, may_repeat, lacks_rows };
     let more = damage.split_off(DAMAGE_MAX.min(damage.len())).len();
     damage.extend((more > 0).then(|| format!("and {more} more")));
     let mut look =
         Look { counts: Comparison { damage, ..Comparison::default() }, ends, ..Look::default() };
-    let (run, scanned) = (Arc::clone(run), Arc::clone(scanned));
+    let run = Arc::clone(run);
     blocking(SYSTEM, move || {
-        let sides = [scanned.spill(&run, target)?.sorted()?, changes.sorted()?, found.sorted()?];
+        let sides = [source.sorted()?, changes.sorted()?, found.sorted()?];
         each_key(sides, |id, known| {
             if only.as_ref().is_none_or(|only| only.contains(&id)) {
                 look.note(&run, (id, known), judge.decide(known), (keeps, &parked));
@@ -250,84 +236,81 @@ impl Look {
     }
 }
 
-impl Notes {
-    pub(super) fn target(&self) -> &Target {
-        &self.run.targets[self.target]
-    }
-
-    pub(super) fn wants(&self, id: u128, collection: &str, key: &[u8]) -> bool {
-        self.only.as_ref().is_none_or(|only| only.contains(&id))
-            && self.target().has(key)
-            && self.run.covers(collection, key)
-    }
-
-    pub(super) fn collections(&self) -> BTreeSet<String> {
-        self.collections.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(super) fn note_collections(&self, names: &[String]) {
-        let mut all = self.collections.lock().unwrap_or_else(PoisonError::into_inner);
-        all.extend(names.iter().filter(|it| !it.is_empty()).cloned());
-    }
-
-    pub(super) fn push(&self, entry: &Entry) -> Result<()> {
-        self.spill().as_mut().ok_or_else(|| unfinished(SYSTEM))?.push(entry)
-    }
-
-    fn take(&self, row: &FoundRow<'_>) -> Result<()> {
-        self.run.doing.count(1);
-        match self.wants(row.id, row.collection, row.key) {
-            true => self.push(&Entry::new(row)),
-            false => self.spill().as_ref().map(drop).ok_or_else(|| unfinished(SYSTEM)),
+impl From<Look> for Findings {
+    fn from(look: Look) -> Self {
+        let found = |(id, it): (u128, Suspect)| {
+            let row = FoundRow::with_id(id, &it.collection, &it.key, it.remedy.unwrap_or_default());
+            FoundKey {
+                entry: Entry::new(&FoundRow { change: it.shard.map(|shard| (shard, 0)), ..row }),
+                has_remedy: it.remedy.is_some(),
+                page: it.page,
+                kind: it.kind.into(),
+                state: it.state.into(),
+            }
+        };
+        Self {
+            counts: look.counts,
+            suspects: look.suspects.into_iter().map(found).collect(),
+            unverified: look.unverified.iter().flatten().copied().collect(),
+            is_unverified: look.unverified.contains(&None),
+            ends: look.ends,
         }
     }
+}
 
-    fn spill(&self) -> MutexGuard<'_, Option<Spill>> {
-        self.spill.lock().unwrap_or_else(PoisonError::into_inner)
+impl From<Findings> for Look {
+    fn from(findings: Findings) -> Self {
+        let suspect = |it: FoundKey| {
+            let (id, kind, state) = (it.entry.id(), it.kind(), it.state());
+            let remedy = it.has_remedy.then(|| it.entry.content());
+            let Entry { collection, key, shard, .. } = it.entry;
+            (id, Suspect { collection, key, shard, page: it.page, remedy, kind, state })
+        };
+        let any = findings.is_unverified.then_some(None);
+        Self {
+            counts: findings.counts,
+            suspects: findings.suspects.into_iter().map(suspect).collect(),
+            suspect_bytes: 0,
+            unverified: findings.unverified.into_iter().map(Some).chain(any).collect(),
+            ends: findings.ends,
+        }
     }
 }
 
-impl OpenNotes {
-    /// In a file with this name.
-    pub(super) async fn new(
-        run: &Arc<Run>,
-        target: usize,
-        only: Option<Arc<HashSet<u128>>>,
-        name: &str,
-    ) -> Result<Self> {
-        let path = run.work.join(name);
-        let spill = blocking(SYSTEM, move || Spill::open(&path, Vec::new())).await?;
-        Ok(Self(Arc::new(Notes {
-            run: Arc::clone(run),
-            target,
-            only,
-            spill: Some(spill).into(),
-            collections: Mutex::default(),
-        })))
-    }
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
 
-    /// Takes what its sink has of these collections.
-    pub(super) async fn read_sink(
-        &self,
-        shards: &[Shard],
-        collections: BTreeSet<String>,
-    ) -> Result<Coverage> {
-        let (notes, Target { name, back, .. }) = (Arc::clone(&self.0), self.0.target());
-        let (shards, take) =
-            (sinks::positions(shards, name), Box::new(move |row: FoundRow<'_>| notes.take(&row)));
-        Arc::clone(back)
-            .read(Arc::new(Reading { shards, collections, keys: Vec::new(), take }))
-            .await
-    }
+    use super::*;
 
-    pub(super) fn sorted(self) -> Result<Sorted<Entry>> {
-        let spill = self.0.spill().take();
-        spill.ok_or_else(|| unfinished(SYSTEM))?.sorted()
-    }
-}
-
-impl Drop for OpenNotes {
-    fn drop(&mut self) {
-        self.0.spill().take();
+    #[test]
+    fn a_look_arrives_as_it_was_taken() {
+        let suspect = |shard, page, remedy| Suspect {
+            collection: "orders".to_owned(),
+            key: vec![1, 2],
+            shard,
+            page,
+            remedy,
+            kind: Kind::Doubled,
+            state: DifferenceState::Lost,
+        };
+        let row = Content::Row { document: 5, columns: 6 };
+        let look = Look {
+            counts: Comparison {
+                moved: 3,
+                damage: vec!["a file".to_owned()],
+                ..Comparison::default()
+            },
+            suspects: BTreeMap::from([
+                (0, suspect(Some(0), Some(0), Some(row))),
+                (7, suspect(None, None, Some(Content::Absent))),
+                (u128::MAX, suspect(Some(2), Some(9), None)),
+            ]),
+            suspect_bytes: 0,
+            unverified: BTreeSet::from([None, Some(0), Some(4)]),
+            ends: vec![0, 8],
+        };
+        let (taken, bytes) = (format!("{look:?}"), Findings::from(look).encode_to_vec());
+        assert_eq!(format!("{:?}", Look::from(Findings::decode(&bytes[..]).unwrap())), taken);
     }
 }

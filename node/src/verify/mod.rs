@@ -6,12 +6,20 @@
 //!   sink ─── look ─── spill ──┘
 //! ```
 //!
-//! One node does a whole verification, in a folder of its own, where it also leaves the keys that differ.
+//! One node runs a verification, in a folder of its own, where it also leaves the keys that differ. Others
+//! assist it with chunks of the source and with looks.
 
+mod assist; // does parts for another node
+mod assistant; // has another node do parts
+mod compare; // all looks, and the repairs between them
+mod doing; // how far it is
 mod entry; // what is known of a key from one place
 mod judge; // decides whether a key differs
 mod logged; // reads the changes that were captured meanwhile
 mod look; // compares one sink, once
+mod messages; // between the nodes that share it
+mod notes; // what a look reads
+mod pages; // digests of the source's rows
 pub(crate) mod readers; // asks the readers of shards
 mod refill; // what a history lacks of a rewind
 mod repair; // writes what differs
@@ -21,10 +29,10 @@ mod scan; // reads the source
 pub(crate) mod schedule; // when and where verifications run
 pub(crate) mod sinks; // opens a sink to read it back
 mod spill; // entries on disk, sorted
+mod spread; // which node does which part
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +40,7 @@ use tidegate_connectors::error::Result;
 use tidegate_connectors::kit::{OwnedTask, blocking};
 use tidegate_raft_store::State;
 
+use self::doing::Doing;
 use crate::roles::Context;
 
 /// What errors call this node's own work.
@@ -46,13 +55,6 @@ pub(crate) struct Verifier {
     root: PathBuf,
     /// By the id of their export.
     doing: Arc<Mutex<BTreeMap<u64, Arc<Doing>>>>,
-}
-
-/// How far a verification is, for those who wait for it.
-#[derive(Debug, Default)]
-struct Doing {
-    what: Mutex<String>,
-    rows: AtomicU64,
 }
 
 /// A task for one verification. It starts again if the export's file or its shards change.
@@ -96,9 +98,7 @@ impl Verifier {
 
     /// What the verification of this export does here, and how many rows that has read.
     pub(crate) fn progress(&self, export_id: u64) -> (String, u64) {
-        let doing = self.doing(export_id);
-        let what = doing.what.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        (what, doing.rows.load(Ordering::Relaxed))
+        self.doing(export_id).all()
     }
 
     /// Removes the keys that the last verification of this export has left here. False while one runs here.
@@ -153,15 +153,4 @@ fn remove_others(root: &Path, kept: &[(PathBuf, bool)]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-impl Doing {
-    fn begin(&self, what: impl Into<String>) {
-        *self.what.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
-        self.rows.store(0, Ordering::Relaxed);
-    }
-
-    fn count(&self, rows: u64) {
-        self.rows.fetch_add(rows, Ordering::Relaxed);
-    }
 }

@@ -49,7 +49,7 @@ async fn ask_once(context: &Context, request: AskReaderRequest) -> Result<u64> {
         (state.node(shard.reader).map(|node| node.address.clone()), shard)
     });
     if shard.has_ended() {
-        return Ok(shard.captured.map_or(0, |at| at.sequence));
+        return Ok(shard.last_captured());
     }
     if shard.reader == control.node().0 {
         return answer(context, request).await;
@@ -76,7 +76,7 @@ pub(crate) async fn answer(context: &Context, request: AskReaderRequest) -> Resu
         let (by, last) = context.alone.errands.leave(request).await.map_err(|_| moved(id))??;
         let is_captured = |state: &State| {
             let shard = state.shard(id).filter(|it| it.epoch == by.0)?;
-            (shard.captured.as_ref().map_or(0, |at| at.sequence) >= last.0).then_some(last.0)
+            (shard.last_captured() >= last.0).then_some(last.0)
         };
         if by.0 == epoch { control.until(is_captured).await } else { Err(moved(id)) }
     };

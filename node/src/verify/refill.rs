@@ -8,9 +8,9 @@ use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::blocking;
 use tidegate_proto::v1::{AskReaderRequest, Refill, Rewind};
 
-use super::look::{OpenNotes, each_key, until_delivered};
+use super::look::{each_key, until_delivered};
+use super::notes::OpenNotes;
 use super::run::Run;
-use super::scan::Scanned;
 use super::spill::Spill;
 use super::{SYSTEM, judge, logged, readers};
 
@@ -45,27 +45,26 @@ async fn find(run: &Arc<Run>, target: usize, rewind: &Rewind) -> Result<BTreeMap
     let shards =
         until_delivered(run, sink, &readers::ends(&run.context, &run.shards, false).await?).await?;
     run.doing.begin(format!("reads the changes that sink {} should have", sink.name));
-    let changes = OpenNotes::new(run, target, None, "logged").await?;
+    let changes = OpenNotes::new(run, target, None).await?;
     for (index, shard) in (0..).zip(&shards) {
         let Some(after) = rewind.begins_after(index) else { continue };
         let after = after.max(shard.joined.get(&sink.name).map_or(0, |it| it.after));
         logged::read(&changes.0, index, after, after..rewind.upto[index as usize]).await?;
     }
     run.doing.begin(format!("reads sink {}", sink.name));
-    let mut collections = run.collections(&Scanned::default());
+    let mut collections = run.collections([]);
     collections.extend(changes.0.collections());
-    let found = OpenNotes::new(run, target, None, "found").await?;
+    let found = OpenNotes::new(run, target, None).await?;
     if let Some(damage) = found.read_sink(&shards, collections).await?.damage.first() {
         let why = format!(
             "{damage}, and may have changes that seem to be lacking; restore or correct that first"
         );
         return Err(Error::new(ErrorKind::Config, why));
     }
-    let nothing = run.work.join("source");
+    let folder = run.work.clone();
     blocking(SYSTEM, move || {
         let mut lacking = BTreeMap::<_, Vec<_>>::new();
-        let sides =
-            [Spill::open(&nothing, Vec::new())?.sorted()?, changes.sorted()?, found.sorted()?];
+        let sides = [Spill::unnamed(&folder)?.sorted()?, changes.sorted()?, found.sorted()?];
         each_key(sides, |_, known| {
             judge::lacking(known)
                 .into_iter()

@@ -12,11 +12,13 @@ use tidegate_connectors::sinks::Content;
 use tidegate_connectors::transform::Earlier;
 use tidegate_proto::v1::{AskReaderRequest, Details, Operation, Repairs};
 use tidegate_proto::{BatchBuilder, Codec, Draft, Key, Sequence, Stamp};
+use tokio::time::Instant;
 
 use super::entry::PageStart;
 use super::look::{Look, Suspect};
+use super::pages::{self, entry_of, portion, transformer};
 use super::run::Run;
-use super::scan::{Pages, Scanned, entry_of, transformer};
+use super::scan::Scanned;
 use super::{SYSTEM, readers};
 
 /// Of the repairs that a reader gets at once, unless it is only one.
@@ -92,9 +94,12 @@ async fn reread(
     mut wanted: Wanted,
     outbox: &mut Outbox<'_>,
 ) -> Result<()> {
-    let (mut pages, mut read) = (Pages::open(run, start).await?, 0);
+    let (mut reader, mut last, mut read) = (pages::open(run, start).await?, (0, 0), 0);
     for _ in 0..PAGES_MAX {
-        let (mut rows, page) = pages.next(run).await?;
+        let (mut rows, began) = (BatchBuilder::default(), Instant::now());
+        let page = reader.page(&mut rows, portion(run, last)).await?;
+        last = (rows.len(), rows.bytes());
+        run.pace.after_since(rows.len(), began).await;
         read += rows.len() as u64;
         run.doing.count(rows.len() as u64);
         let shared = Arc::clone(run);

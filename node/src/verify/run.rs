@@ -1,6 +1,6 @@
 //! One verification, from its start to its record in the cluster's state.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,19 @@ use tidegate_connectors::sinks::{ReadBack, remembers};
 use tidegate_connectors::transform::SourceShape;
 use tidegate_proto::is_sampled;
 use tidegate_proto::v1::{
-    Comparison, Difference, Export, Scope, Shard, ShardIndexes, VerifyEnd, VerifyOrder, command,
+    Comparison, Difference, Export, Scope, Shard, ShardIndexes, ShardSpec, VerifyEnd, VerifyOrder,
+    command,
 };
 use tidegate_raft_store::State;
 use tokio::time::{Instant, sleep};
 
-use super::look::{Look, look};
+use super::compare::compare;
+use super::look::Look;
+use super::messages::FORMAT;
 use super::readers::{self, is_passing};
-use super::scan::{Scanned, scan};
+use super::scan::scan;
 use super::spill::failed;
-use super::{Doing, Duty, SYSTEM, Verifier, refill, repair, report, sinks};
+use super::{Doing, Duty, SYSTEM, Verifier, refill, report, sinks};
 use crate::capture::{Pace, covers};
 use crate::roles::Context;
 use crate::roles::exports::Job;
@@ -46,6 +49,7 @@ pub(super) struct Run {
     pub(super) shards: Vec<Shard>,
     pub(super) shape: SourceShape,
     pub(super) targets: Vec<Target>,
+    /// Where its files are.
     pub(super) work: PathBuf,
     pub(super) doing: Arc<Doing>,
     /// Limits the rows that are read from the source.
@@ -72,16 +76,7 @@ impl Target {
 /// Ends once the result is recorded.
 pub(super) async fn run(verifier: Verifier, duty: Duty) {
     let (context, Duty { export_id, number, version, .. }) = (&verifier.context, duty);
-    let is_short = async {
-        while !context.spool.is_short() {
-            sleep(DISK_INTERVAL).await;
-        }
-        Error::new(ErrorKind::Config, "the node's disk is nearly full, and capture comes first")
-    };
-    let outcome = tokio::select! {
-        outcome = persist(&verifier, duty) => outcome,
-        error = is_short => Err(error),
-    };
+    let outcome = within_disk(context, Box::pin(persist(&verifier, duty))).await;
     let end = outcome.unwrap_or_else(|error| {
         tracing::warn!(export_id, number, error = %error, "a verification has failed");
         VerifyEnd { error: error.to_string(), ..VerifyEnd::default() }
@@ -91,6 +86,23 @@ pub(super) async fn run(verifier: Verifier, duty: Duty) {
     // A refusal means that this task is about to be dropped.
     while context.control.propose(command::Kind::VerifyEnd(end.clone())).await.is_err() {
         sleep(backoff.wait()).await;
+    }
+}
+
+/// Stops `work` once the node's disk is nearly full.
+pub(super) async fn within_disk<T>(
+    context: &Context,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let is_short = async {
+        while !context.spool.is_short() {
+            sleep(DISK_INTERVAL).await;
+        }
+        Error::new(ErrorKind::Config, "the node's disk is nearly full, and capture comes first")
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        error = is_short => Err(error),
     }
 }
 
@@ -120,7 +132,10 @@ async fn persist(verifier: &Verifier, duty: Duty) -> Result<VerifyEnd> {
 }
 
 async fn attempt(verifier: &Verifier, duty: Duty, work: PathBuf) -> Result<VerifyEnd> {
-    let (run, unopened) = Run::open(verifier, duty.export_id, work).await?;
+    let doing = verifier.doing(duty.export_id);
+    let mut run = Run::open(verifier.context.clone(), duty.export_id, work, doing).await?;
+    let unopened =
+        run.add_targets(run.export.sinks.iter().map(|it| it.name.clone()).collect()).await?;
     let run = Arc::new(run);
     let mut end = VerifyEnd::default();
     let mut looks = Vec::new();
@@ -153,47 +168,10 @@ async fn attempt(verifier: &Verifier, duty: Duty, work: PathBuf) -> Result<Verif
     blocking(SYSTEM, move || report::write(&folder, differences)).await.map(|()| end)
 }
 
-/// By target, what has stayed different.
-async fn compare(run: &Arc<Run>, scanned: &Arc<Scanned>) -> Result<Vec<Result<Look>>> {
-    let (upto, mut looks) = (run.catch_up().await?, Vec::new());
-    for target in 0..run.targets.len() {
-        looks.push(patiently(|| look(run, scanned, target, &upto, None)).await?);
-    }
-    // What is different twice is not a commit, a merge of files or a change of owners in progress.
-    look_again(run, scanned, &mut looks, Look::confirm).await?;
-    if run.order.repair {
-        let suspects =
-            looks.iter().enumerate().filter_map(|(at, it)| Some((at, it.as_ref().ok()?)));
-        repair::write(run, scanned, &suspects.collect::<Vec<_>>()).await?;
-        look_again(run, scanned, &mut looks, Look::note_repairs).await?;
-    }
-    Ok(looks)
-}
-
-/// Compares the keys that have differed once more, and has `update` say what follows.
-async fn look_again(
-    run: &Arc<Run>,
-    scanned: &Arc<Scanned>,
-    looks: &mut [Result<Look>],
-    update: fn(&mut Look, Look),
-) -> Result<()> {
-    if !looks.iter().flatten().any(Look::has_suspects) {
-        return Ok(());
-    }
-    let upto = run.catch_up().await?;
-    for (target, outcome) in looks.iter_mut().enumerate() {
-        let Some(first) = outcome.as_mut().ok().filter(|it| it.has_suspects()) else { continue };
-        let only: Arc<HashSet<_>> = Arc::new(first.suspects.keys().copied().collect());
-        match patiently(|| look(run, scanned, target, &upto, Some(Arc::clone(&only)))).await? {
-            Ok(again) => update(first, again),
-            Err(error) => *outcome = Err(error),
-        }
-    }
-    Ok(())
-}
-
 /// The inner error concerns only one sink; with the outer one, the verification must start over.
-async fn patiently<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Result<Result<T>> {
+pub(super) async fn patiently<T, F: Future<Output = Result<T>>>(
+    call: impl Fn() -> F,
+) -> Result<Result<T>> {
     let mut tries = 1;
     loop {
         match call().await {
@@ -206,13 +184,13 @@ async fn patiently<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Re
 }
 
 impl Run {
-    /// Also returns why sinks cannot be compared.
-    async fn open(
-        verifier: &Verifier,
+    /// Without targets yet. Waits until the export is at rest.
+    pub(super) async fn open(
+        context: Context,
         export_id: u64,
         work: PathBuf,
-    ) -> Result<(Self, BTreeMap<String, Error>)> {
-        let (context, doing) = (verifier.context.clone(), verifier.doing(export_id));
+        doing: Arc<Doing>,
+    ) -> Result<Self> {
         doing.begin("connects");
         let (job, folder) = (context.exports.job(export_id).await?, work.clone());
         if !context.control.read(|state| state.is_refilling(export_id)) {
@@ -223,7 +201,7 @@ impl Run {
         let (export, shards) = context.control.until(|state| at_rest(state, export_id)).await?;
         let order =
             export.verification.as_ref().and_then(|it| it.order.clone()).unwrap_or_default();
-        let mut run = Self {
+        Ok(Self {
             shape: job.transforms.shape_of(&*job.source).await?,
             pace: Pace::new(order.rows_per_second.unwrap_or(job.spec.verify.rows_per_second)),
             scope: order.scope.clone().unwrap_or_default(),
@@ -235,17 +213,38 @@ impl Run {
             shards,
             work,
             doing,
-        };
+        })
+    }
+
+    /// Opens those of these sinks that are to be compared. Returns why some cannot be.
+    pub(super) async fn add_targets(
+        &mut self,
+        names: Vec<String>,
+    ) -> Result<BTreeMap<String, Error>> {
         let mut errors = BTreeMap::new();
-        for name in run.export.sinks.clone().into_iter().map(|sink| sink.name) {
-            match patiently(|| run.target(&name)).await? {
-                Ok(target) => run.targets.extend(target),
+        for name in names {
+            match patiently(|| self.target(&name)).await? {
+                Ok(target) => self.targets.extend(target),
                 Err(error) => drop(errors.insert(name, error)),
             }
         }
         // The others need not wait for a window.
-        run.targets.sort_by_key(|target| target.withholds);
-        Ok((run, errors))
+        self.targets.sort_by_key(|target| target.withholds);
+        Ok(errors)
+    }
+
+    /// All that the entries of these targets depend on.
+    pub(super) fn basis(&self, targets: &[Target]) -> String {
+        let targets =
+            Vec::from_iter(targets.iter().map(|it| (&it.name, it.percent, it.back.columns())));
+        let (version, shards) = (self.export.version, self.shards.len());
+        format!("{} {FORMAT} {version} {shards} {targets:?}", env!("CARGO_PKG_VERSION"))
+    }
+
+    /// Of the shard with this index.
+    pub(super) fn spec(&self, shard: u32) -> Result<ShardSpec> {
+        let spec = self.shards.get(shard as usize).and_then(|it| it.spec.clone());
+        spec.ok_or_else(|| Error::new(ErrorKind::Gone, format!("there is no shard {shard}")))
     }
 
     /// `None` if it is not to be compared.
@@ -289,9 +288,12 @@ impl Run {
         owners.next().filter(|_| owners.next().is_none())
     }
 
-    /// Those that sinks may have: with a row now, or with a schema.
-    pub(super) fn collections(&self, scanned: &Scanned) -> BTreeSet<String> {
-        let mut all = scanned.collections.clone();
+    /// Those that sinks may have: `with_rows` now, or with a schema.
+    pub(super) fn collections(
+        &self,
+        with_rows: impl IntoIterator<Item = String>,
+    ) -> BTreeSet<String> {
+        let mut all = BTreeSet::from_iter(with_rows);
         self.context.control.read(|state| {
             all.extend(state.schemas_of(self.export.id).map(|it| it.collection.clone()));
         });

@@ -1,31 +1,27 @@
-//! Reads all rows of the source, once for all sinks, and notes what each sink must have of them. How far
-//! that is stays on the disk, so that a node continues after a restart.
+//! Reads all rows of the source, once for all sinks. Several nodes take a chunk each at a time, and this one
+//! keeps their digests. How far that is stays on the disk, so that it continues after a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::OptionFuture;
-use prost::Message as _;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use tidegate_connectors::error::{Error, ErrorKind, Result};
-use tidegate_connectors::kit::{blocking, compute};
-use tidegate_connectors::sinks::{Content, FoundRow, ReadBack, Written};
-use tidegate_connectors::sources::{ChunkReader, Page};
-use tidegate_connectors::transform::{Earlier, Transformer};
-use tidegate_proto::document::{Dictionary, Part};
-use tidegate_proto::v1::{Details, Operation};
-use tidegate_proto::{BatchBuilder, Draft};
+use tidegate_connectors::error::Result;
+use tidegate_connectors::kit::blocking;
+use tidegate_proto::v1::Node;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::entry::{Entry, PageStart};
+use super::assistant::{self, Assistant};
+use super::entry::PageStart;
+use super::messages::{Digests, PageOrder, Terms};
+use super::pages::{Digester, portion};
 use super::run::Run;
 use super::spill::Spill;
-use super::{SYSTEM, report};
+use super::{SYSTEM, report, spread};
 use crate::clock;
 
-const PAGE_BYTES: usize = 1 << 20;
 /// How much work a restart may cost.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const PROGRESS: &str = "progress.json";
@@ -33,77 +29,134 @@ const PROGRESS: &str = "progress.json";
 /// How far the source is read. Stored as JSON.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Scanned {
-    /// What the entries depend on; with another, they are worthless.
+    /// [`Run::basis`]; with another, the entries are worthless.
     basis: String,
     /// When it began, and by shard, a sequence that covers all that the source had committed by then.
     pub(super) through_ms: i64,
-    pub(super) from: Vec<u64>,
+    from: Vec<u64>,
     /// Those with rows, after the transforms.
-    pub(super) collections: BTreeSet<String>,
-    /// The next page. Its cursor is sealed, if keys are hidden.
+    collections: BTreeSet<String>,
+    /// The first chunk that is not begun.
     shard: u32,
     chunk: u32,
-    cursor: Vec<u8>,
+    /// Those that are begun and not done.
+    open: Vec<OpenChunk>,
+    /// The number of the next page.
     pages: u64,
     rows: u64,
     /// The runs of each target's entries, and last, of the pages.
     runs: Vec<Vec<u64>>,
 }
 
-/// Reads the pages of one chunk, no faster than the run may.
-pub(super) struct Pages {
-    reader: Box<dyn ChunkReader>,
-    /// The rows and bytes of the last one.
-    last: (usize, usize),
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct OpenChunk {
+    shard: u32,
+    chunk: u32,
+    /// [`PageStart::cursor`] of its next page.
+    cursor: Vec<u8>,
+    /// A node is reading it.
+    #[serde(skip)]
+    is_taken: bool,
 }
 
-/// Moves to a thread that may block, and back.
 struct Scan {
     run: Arc<Run>,
     at: Scanned,
+    /// Of the shard of [`Scanned::chunk`], once that is known.
+    chunks: Option<u32>,
     /// As [`Scanned::runs`].
     spills: Vec<Spill>,
-    transformer: Transformer,
     saved: Instant,
 }
 
+/// Who reads chunks.
+enum Worker {
+    Here(Box<Digester>),
+    There(Box<Assistant>),
+}
+
 pub(super) async fn scan(run: &Arc<Run>) -> Result<Arc<Scanned>> {
-    let mut scan = Box::new(Scan::open(run).await?);
+    let scan = Scan::open(run).await?;
     run.doing.begin("reads the source");
     run.doing.count(scan.at.rows);
-    while let Some(shard) = run.shards.get(scan.at.shard as usize) {
-        // The keys of a shard that has ended are those of its children.
-        let chunks = match shard.spec.as_ref().filter(|_| !shard.has_ended()) {
-            Some(spec) => run.job.source.scan_chunks(spec).await?,
-            None => 0,
+    let scan = Arc::new(Mutex::new(scan));
+    let nodes = run.context.control.read(|state| spread::readers(state, run));
+    try_join_all(nodes.into_iter().map(|node| work(run, &scan, node))).await?;
+    // What an assistant has given back after the others had ended.
+    work(run, &scan, None).await?;
+    let mut scan = scan.lock_owned().await;
+    blocking(SYSTEM, move || scan.save().map(|()| Arc::new(scan.at.clone()))).await
+}
+
+/// Has `node`, or this one, read chunks until none is left. Another node that fails gives its chunk back.
+async fn work(run: &Arc<Run>, scan: &Arc<Mutex<Scan>>, node: Option<Node>) -> Result<()> {
+    let (mut worker, mut last) = (None, (0, 0));
+    let mut next = scan.lock().await.take().await?;
+    while let Some(start) = next {
+        let order = PageOrder { start: start.clone(), bytes: portion(run, last) as u64 };
+        let began = Instant::now();
+        let digests = match (Worker::read(&mut worker, run, node.as_ref(), order).await, &node) {
+            (Ok(digests), _) => digests,
+            (Err(error), None) => return Err(error),
+            (Err(error), Some(node)) => {
+                assistant::log_failure(run, node, &error);
+                scan.lock().await.give_back(&start);
+                return Ok(());
+            }
         };
-        while scan.at.chunk < chunks {
-            scan = scan.read_chunk().await?;
+        last = [digests.rows, digests.bytes].map(|it| it.try_into().unwrap_or(usize::MAX)).into();
+        let mut locked = Arc::clone(scan).lock_owned().await;
+        next = blocking(SYSTEM, move || locked.note(start, digests)).await?;
+        run.pace.after_since(last.0, began).await;
+        if next.is_none() {
+            next = scan.lock().await.take().await?;
         }
-        (scan.at.shard, scan.at.chunk) = (scan.at.shard + 1, 0);
     }
-    blocking(SYSTEM, move || scan.save().map(|()| Arc::new(scan.at))).await
+    Ok(())
+}
+
+impl Worker {
+    /// Starts one first if there is none.
+    async fn read(
+        worker: &mut Option<Self>,
+        run: &Arc<Run>,
+        node: Option<&Node>,
+        order: PageOrder,
+    ) -> Result<Digests> {
+        let worker = match (worker, node) {
+            (Some(worker), _) => worker,
+            (none, None) => none.insert(Self::Here(Box::new(Digester::new(run)))),
+            (none, Some(node)) => {
+                none.insert(Self::There(Box::new(Assistant::open(run, node, &run.targets).await?)))
+            }
+        };
+        match worker {
+            Self::Here(digester) => digester.read(order).await,
+            Self::There(assistant) => assistant.read(&order).await,
+        }
+    }
 }
 
 impl Scanned {
     /// The entries of the target with this index; after the last target, the pages. Blocks.
     pub(super) fn spill(&self, run: &Run, index: usize) -> Result<Spill> {
-        let runs = self.runs.get(index).cloned().unwrap_or_default();
-        Spill::open(&run.work.join(format!("source-{index}")), runs)
+        Spill::open(&run.work.join(format!("source-{index}")), self.runs_of(index))
     }
 
-    fn next_page(&self) -> PageStart {
-        let Self { pages: number, shard, chunk, .. } = *self;
-        PageStart { number, shard, chunk, cursor: self.cursor.clone().into(), rows: 0 }
+    /// For a look at all keys of this target.
+    pub(super) fn terms(&self, target: usize, upto: &[u64]) -> Terms {
+        let collections = self.collections.iter().cloned().collect();
+        Terms::new(self.from.clone(), upto.to_vec(), collections, self.runs_of(target))
+    }
+
+    fn runs_of(&self, index: usize) -> Vec<u64> {
+        self.runs.get(index).cloned().unwrap_or_default()
     }
 }
 
 impl Scan {
     async fn open(run: &Arc<Run>) -> Result<Self> {
-        let targets = Vec::from_iter(run.targets.iter().map(|it| (&it.name, it.back.columns())));
-        let (version, shards) = (run.export.version, run.shards.len());
-        let basis = format!("{} {version} {shards} {targets:?}", env!("CARGO_PKG_VERSION"));
-        let path = run.work.join(PROGRESS);
+        let (basis, path) = (run.basis(&run.targets), run.work.join(PROGRESS));
         let saved = blocking(SYSTEM, move || Ok(std::fs::read(path).unwrap_or_default())).await?;
         let at = match serde_json::from_slice::<Scanned>(&saved).ok().filter(|it| it.basis == basis)
         {
@@ -123,55 +176,78 @@ impl Scan {
         let run = Arc::clone(run);
         blocking(SYSTEM, move || {
             let spills = (0..=run.targets.len()).map(|index| at.spill(&run, index));
-            let (spills, transformer) = (spills.collect::<Result<_>>()?, transformer(&run));
-            let mut scan = Self { run, at, spills, transformer, saved: Instant::now() };
+            let spills = spills.collect::<Result<_>>()?;
+            let mut scan = Self { run, at, chunks: None, spills, saved: Instant::now() };
             // An older record must not describe the new files.
             scan.save().map(|()| scan)
         })
         .await
     }
 
-    async fn read_chunk(mut self: Box<Self>) -> Result<Box<Self>> {
-        let run = Arc::clone(&self.run);
-        let mut pages = Pages::open(&run, &self.at.next_page()).await?;
-        let mut next = Some(pages.next(&run).await?);
-        while let Some((rows, page)) = next {
-            let is_done = page.done;
-            let noted = compute(SYSTEM, move || self.note(rows, page).map(|()| self));
-            let read = OptionFuture::from((!is_done).then(|| pages.next(&run)));
-            let (noted, read) = tokio::join!(noted, read);
-            (self, next) = (noted?, read.transpose()?);
+    /// The next page of a chunk that no node is reading.
+    async fn take(&mut self) -> Result<Option<PageStart>> {
+        loop {
+            if let Some(index) = self.at.open.iter().position(|it| !it.is_taken) {
+                return Ok(Some(self.next_page(index)));
+            }
+            let Self { run, at, chunks, .. } = self;
+            let Some(shard) = run.shards.get(at.shard as usize) else { return Ok(None) };
+            // The keys of a shard that has ended are those of its children.
+            let count = match (*chunks, shard.spec.as_ref().filter(|_| !shard.has_ended())) {
+                (Some(count), _) => count,
+                (None, Some(spec)) => *chunks.insert(run.job.source.scan_chunks(spec).await?),
+                (None, None) => 0,
+            };
+            if at.chunk < count {
+                let (shard, chunk) = (at.shard, at.chunk);
+                at.open.push(OpenChunk { shard, chunk, cursor: Vec::new(), is_taken: false });
+                at.chunk += 1;
+            } else {
+                (at.shard, at.chunk, *chunks) = (at.shard + 1, 0, None);
+            }
         }
-        Ok(self)
     }
 
-    fn note(&mut self, mut rows: BatchBuilder, page: Page) -> Result<()> {
-        let Self { run, at, spills, transformer, .. } = self;
-        let count = rows.len() as u64;
-        spills[run.targets.len()].push(&PageStart { rows: count, ..at.next_page() })?;
-        transformer.apply(&mut rows, Earlier::Nothing)?;
-        for (row, details) in rows.drafts().filter(|(it, _)| run.covers(it.collection, it.key)) {
-            if !at.collections.contains(row.collection) {
-                at.collections.insert(row.collection.to_owned());
-            }
-            for (target, spill) in
-                run.targets.iter().zip(&mut *spills).filter(|(it, _)| it.has(row.key))
-            {
-                spill.push(&entry_of(
-                    run,
-                    &*target.back,
-                    (&row, details),
-                    (at.shard, at.pages),
-                )?)?;
-            }
+    /// Takes the open chunk with this index.
+    fn next_page(&mut self, index: usize) -> PageStart {
+        let (number, open) = (self.at.pages, &mut self.at.open[index]);
+        (self.at.pages, open.is_taken) = (number + 1, true);
+        let (shard, chunk, cursor) = (open.shard, open.chunk, open.cursor.clone().into());
+        PageStart { number, shard, chunk, cursor, rows: 0 }
+    }
+
+    fn give_back(&mut self, page: &PageStart) {
+        let index = self.index_of(page);
+        self.at.open[index].is_taken = false;
+    }
+
+    fn index_of(&self, page: &PageStart) -> usize {
+        let is_its = |it: &OpenChunk| (it.shard, it.chunk) == (page.shard, page.chunk);
+        self.at.open.iter().position(is_its).expect("a chunk is open until its last page is noted")
+    }
+
+    /// Returns the next page of its chunk, which stays taken. Blocks.
+    fn note(&mut self, page: PageStart, digests: Digests) -> Result<Option<PageStart>> {
+        let (index, Digests { rows, next, collections, targets, .. }) =
+            (self.index_of(&page), digests);
+        self.spills[self.run.targets.len()].push(&PageStart { rows, ..page })?;
+        for (spill, target) in self.spills.iter_mut().zip(targets) {
+            target.entries.iter().try_for_each(|entry| spill.push(entry))?;
         }
-        (at.pages, at.rows) = (at.pages + 1, at.rows + count);
-        (at.chunk, at.cursor) = match page.done {
-            true => (at.chunk + 1, Vec::new()),
-            false => (at.chunk, run.job.transforms.seal(&run.shape, page.cursor).into()),
-        };
-        run.doing.count(count);
-        if self.saved.elapsed() >= SAVE_INTERVAL { self.save() } else { Ok(()) }
+        self.at.collections.extend(collections);
+        self.at.rows += rows;
+        self.run.doing.count(rows);
+        let next = next.map(|cursor| {
+            self.at.open[index].cursor = cursor.into();
+            self.next_page(index)
+        });
+        if next.is_none() {
+            self.at.open.remove(index);
+        }
+        if self.saved.elapsed() >= SAVE_INTERVAL {
+            self.save()?;
+        }
+        Ok(next)
     }
 
     fn save(&mut self) -> Result<()> {
@@ -180,52 +256,4 @@ impl Scan {
         let json = serde_json::to_vec(&self.at).expect("all keys are text");
         report::replace(&self.run.work.join(PROGRESS), &json)
     }
-}
-
-impl Pages {
-    pub(super) async fn open(run: &Run, start: &PageStart) -> Result<Self> {
-        let (transforms, source) = (&run.job.transforms, &run.job.source);
-        let only = if transforms.moves_rows(&run.shape) { "" } else { &run.scope.collection };
-        let spec = run.shards[start.shard as usize].spec.clone().unwrap_or_default();
-        let cursor: Bytes = transforms.unseal(&start.cursor)?;
-        Ok(Self { reader: source.scan(&spec, only, start.chunk, &cursor).await?, last: (0, 0) })
-    }
-
-    /// Its rows are as the source has them.
-    pub(super) async fn next(&mut self, run: &Run) -> Result<(BatchBuilder, Page)> {
-        let bytes =
-            run.job.transforms.portion(run.pace.portion(self.last.0, self.last.1, PAGE_BYTES));
-        let (mut rows, began) = (BatchBuilder::default(), Instant::now());
-        let page = self.reader.page(&mut rows, bytes).await?;
-        self.last = (rows.len(), rows.bytes());
-        run.pace.after_since(rows.len(), began).await;
-        Ok((rows, page))
-    }
-}
-
-pub(super) fn transformer(run: &Run) -> Transformer {
-    Transformer::new(Arc::clone(&run.job.transforms), run.shape.clone())
-}
-
-/// What a sink must have of a row of the source, after the transforms. `place` is its shard and page.
-pub(super) fn entry_of(
-    run: &Run,
-    back: &dyn ReadBack,
-    (row, details): (&Draft<'_>, &[u8]),
-    place: (u32, u64),
-) -> Result<Entry> {
-    let damaged = || Error::new(ErrorKind::Corrupt, "a row of the source does not decode");
-    let details = Details::decode(details).map_err(|error| damaged().because(error))?;
-    let Draft { collection, key, .. } = *row;
-    let content = match row.document {
-        _ if details.looked_up || row.operation == Operation::Untransformed => Content::Unknown,
-        None => Content::Absent,
-        Some((names, value)) => {
-            let names = Dictionary::parse(names).map_err(|error| damaged().because(error))?;
-            let (shard, document) = (run.shards[place.0 as usize].name(), Part::new(names, value));
-            back.content(&Written { shard, collection, key, document, layout: &details.layout })?
-        }
-    };
-    let (id, change) = (back.id(collection, key)?, Some(place));
-    Ok(Entry::new(&FoundRow { change, ..FoundRow::with_id(id, collection, key, content) }))
 }

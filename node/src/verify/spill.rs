@@ -10,10 +10,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidegate_connectors::error::{Error, ErrorKind, Result};
@@ -24,6 +24,8 @@ use super::entry::Record;
 /// The size of a run, and what is read of each at a time.
 const RUN_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 16 << 10;
+/// Of what is sent to another node at a time.
+const PART_BYTES: usize = 1 << 20;
 const HEAD_BYTES: usize = 8;
 
 #[derive(Debug)]
@@ -34,6 +36,12 @@ pub(super) struct Spill {
     /// The records of the next run, and where each is in that buffer.
     buffer: Vec<u8>,
     index: Vec<(u128, Range<usize>)>,
+}
+
+/// The bytes of another node's spill, in a file without a name.
+pub(super) struct Copied {
+    folder: PathBuf,
+    file: Option<File>,
 }
 
 /// The records of a spill, by their ids; those with the same id in the order in which they were pushed.
@@ -55,8 +63,28 @@ impl Spill {
             drop(std::fs::remove_file(path));
         }
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
-        let file = Arc::new(file.map_err(failed)?);
-        Ok(Self { file, ends, buffer: Vec::new(), index: Vec::new() })
+        Ok(Self::of(file.map_err(failed)?, ends))
+    }
+
+    /// An empty one on the disk of `folder`, which is gone once it is dropped.
+    pub(super) fn unnamed(folder: &Path) -> Result<Self> {
+        Copied::new(folder.to_owned()).into_spill(Vec::new())
+    }
+
+    fn of(file: File, ends: Vec<u64>) -> Self {
+        Self { file: Arc::new(file), ends, buffer: Vec::new(), index: Vec::new() }
+    }
+
+    /// Its runs, cut into what [`Spill::part`] reads for [`Copied::append`]. Does not block.
+    pub(super) fn parts(&self) -> impl Iterator<Item = Range<u64>> + use<> {
+        let end = self.ends.last().copied().unwrap_or(0);
+        (0..end).step_by(PART_BYTES).map(move |start| start..end.min(start + PART_BYTES as u64))
+    }
+
+    pub(super) fn part(&self, range: Range<u64>) -> Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(PART_BYTES);
+        Part(Arc::clone(&self.file), range).read_to_end(&mut bytes).map_err(damaged)?;
+        Ok(bytes)
     }
 
     pub(super) fn push(&mut self, record: &impl Record) -> Result<()> {
@@ -99,6 +127,27 @@ impl Spill {
         self.file.write_all_at(&run, start).map_err(failed)?;
         self.ends.push(start + run.len() as u64);
         Ok(())
+    }
+}
+
+impl Copied {
+    /// On the disk of `folder`. Does not block.
+    pub(super) fn new(folder: PathBuf) -> Self {
+        Self { folder, file: None }
+    }
+
+    pub(super) fn append(&mut self, part: &[u8]) -> Result<()> {
+        let file = self.take_file()?;
+        self.file.insert(file).write_all(part).map_err(failed)
+    }
+
+    /// `ends` are those of the original. Bytes that are missing or altered are found when it is read.
+    pub(super) fn into_spill(mut self, ends: Vec<u64>) -> Result<Spill> {
+        Ok(Spill::of(self.take_file()?, ends))
+    }
+
+    fn take_file(&mut self) -> Result<File> {
+        self.file.take().map_or_else(|| tempfile::tempfile_in(&self.folder).map_err(failed), Ok)
     }
 }
 
@@ -197,6 +246,20 @@ mod tests {
         let mut expected: Vec<_> = (0..12_000).map(|rows| (rows * 7919 % 1000, rows)).collect();
         expected.sort_unstable();
         assert_eq!(read(&mut second).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_copy_has_the_same_records_and_no_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut spill = Spill::unnamed(folder.path()).unwrap();
+        push(&mut spill, 0..5000);
+        let (ends, mut copy) = (spill.save().unwrap(), Copied::new(folder.path().to_owned()));
+        for range in spill.parts() {
+            copy.append(&spill.part(range).unwrap()).unwrap();
+        }
+        let records = read(&mut copy.into_spill(ends).unwrap()).unwrap();
+        assert_eq!((records.len(), &records), (5000, &read(&mut spill).unwrap()));
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 
     #[test]

@@ -51,6 +51,7 @@ mod stage;
 mod strangers;
 mod subscribers;
 mod subscriptions;
+mod tamper;
 mod tokens;
 mod transforms;
 mod troubles;

@@ -157,8 +157,9 @@ pub trait Source: Send + Sync {
     }
 
     /// Like [`Source::chunk_of`], for a comparison with sinks: on any node, without a stream, and always
-    /// from the store itself. A row that the stream may give otherwise is `Details.looked_up`, and is not
-    /// compared. `Gone` if rows may have been missed.
+    /// from the store itself. Rows are at least as new as this value's last [`Source::scan_chunks`]. One that
+    /// the stream may give otherwise is `Details.looked_up`, and is not compared. `Gone` if rows may have been
+    /// missed.
     async fn scan(
         &self,
         shard: &ShardSpec,

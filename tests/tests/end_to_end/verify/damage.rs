@@ -1,8 +1,6 @@
 //! Damage of every kind in every sink, under load: all is found, none is invented, and only that is written.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,13 +8,13 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::{Value, json};
 use tidegate_tests::cluster::{Cluster, machine_lock};
 use tidegate_tests::documents::Documents;
-use tidegate_tests::lake;
 use tokio::time::Instant;
 
 use super::{found, total, verify};
 use crate::every_sink::{COLLECTION, EXPORT, EverySink, HISTORIES, STATES, TOPIC};
 use crate::shop::{RESTING, Shop, row, setting};
 use crate::stage::run_ok;
+use crate::tamper::Damage;
 
 /// The keys that are damaged. The last three are changed, deleted and inserted without being captured.
 const DELETED: &str = "k11";
@@ -43,36 +41,6 @@ async fn drop_changes(cluster: &Cluster, store: &Documents) {
     run_ok(cluster, &["export", "rate", EXPORT, "--reset"]);
 }
 
-fn damage_files(kind: &str, folder: &Path) {
-    let keys =
-        [("deleted", DELETED), ("changed", CHANGED), ("doubled", DOUBLED), ("columns", COLUMNS)];
-    let output = Command::new(lake::python())
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/readers/damage.py"))
-        .args([kind.as_ref(), folder.as_os_str()])
-        .args(keys.map(|(what, key)| format!("{what}={key}")))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-}
-
-fn damage_lines(folder: &Path) {
-    let paths = std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
-    for path in paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl")) {
-        let text = std::fs::read_to_string(&path).unwrap();
-        let is_of = |line: &str, key: &str| line.contains(&format!(r#""key":"{key}""#));
-        let edited = text.split_inclusive('\n').map(|line| match () {
-            () if is_of(line, DELETED) => String::new(),
-            () if is_of(line, CHANGED) => line.replace(r#""total":12.25"#, r#""total":12.26"#),
-            () if is_of(line, DOUBLED) => line.repeat(2),
-            () => line.to_owned(),
-        });
-        let edited: String = edited.collect();
-        if edited != text {
-            std::fs::write(path, edited).unwrap();
-        }
-    }
-}
-
 fn damage_topic(sinks: &EverySink) {
     let producer: BaseProducer = sinks.broker.client().create().unwrap();
     let value = json!({ "operation": "upsert", "document": { "total": 1 } }).to_string();
@@ -86,11 +54,12 @@ fn damage_topic(sinks: &EverySink) {
 /// Returns what is to be found, as `SINK KEY KIND`.
 fn damage(cluster: &Cluster, sinks: &EverySink) -> BTreeSet<String> {
     let folder = |sink: &str| cluster.folder().join(sink);
-    damage_files("lake", &folder("lake").join(EXPORT).join("data").join(COLLECTION));
+    let files = Damage { deleted: DELETED, changed: CHANGED, doubled: DOUBLED, columns: COLUMNS };
+    files.parquet("lake", &folder("lake").join(EXPORT).join("data").join(COLLECTION));
     for sink in ["tables", "history"] {
-        damage_files("delta", &folder(sink).join(EXPORT).join(COLLECTION));
+        files.parquet("delta", &folder(sink).join(EXPORT).join(COLLECTION));
     }
-    damage_lines(&folder("files"));
+    files.lines(&folder("files"));
     damage_topic(sinks);
     for table in [COLLECTION, "log"] {
         sinks.database.query(&format!(
@@ -133,6 +102,17 @@ fn changes_at_rest(sinks: &EverySink) -> BTreeSet<String> {
     sinks.database.query(sql).lines().map(str::to_owned).collect()
 }
 
+/// How often nodes have logged that they read the source for another, compared a sink for it, and refused to.
+fn assistance(cluster: &Cluster) -> [usize; 3] {
+    let logs: String = (0..3).map(|node| cluster.log(node)).collect();
+    [
+        "reads the source for another",
+        "has compared a sink for another",
+        "finds other shards or columns",
+    ]
+    .map(|words| logs.matches(words).count())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::print_stdout, reason = "it shows what was checked")]
 async fn planted_damage_is_found_and_repaired_under_load() {
@@ -150,7 +130,7 @@ async fn planted_damage_is_found_and_repaired_under_load() {
     store.write(COLLECTION, [row(15, 1)]).await.unwrap();
     drop_changes(&cluster, store).await;
 
-    let began = Instant::now();
+    let (began, before) = (Instant::now(), assistance(&cluster));
     let check = async {
         let (code, unseen) = verify(&cluster, EXPORT, &[]);
         assert_eq!((code, total(&unseen, "differences")), (1, 7 * 3), "{unseen:#}");
@@ -186,6 +166,12 @@ async fn planted_damage_is_found_and_repaired_under_load() {
         );
     };
     shop.under_load(rate, check);
+    let after = assistance(&cluster);
+    assert!(
+        after[0] > before[0] && after[1] > before[1] && after[2] == before[2],
+        "{}",
+        cluster.logs()
+    );
 
     // By other readers than Tidegate's.
     let query = format!(

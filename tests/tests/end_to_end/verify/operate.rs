@@ -144,7 +144,7 @@ async fn transforms_dead_letters_and_windows_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_continues_after_a_restart_and_moves_if_its_node_stays_away() {
+async fn it_survives_the_loss_of_an_assistant_and_a_restart_and_moves_if_its_node_stays_away() {
     let _lock = cluster_lock().await;
     let mut shop = Shop::start(3, 3000).await;
     shop.apply("");
@@ -158,6 +158,11 @@ async fn it_continues_after_a_restart_and_moves_if_its_node_stays_away() {
     };
 
     let node = shop.start_slowly().await;
+    shop.cluster.crash((node + 1) % 3).await;
+    let goes_on = |it: &Cluster| it.log(node).contains("a verification goes on without a node");
+    shop.cluster.until("it notices", |it| goes_on(it) && it.up() == 3).await;
+    shop.cluster.until("all have copies", |it| it.has_copies(EXPORT)).await;
+    assert_eq!(shop.last()["doing"], "reads the source");
     shop.cluster.crash(node).await;
     assert_eq!(assert_found(&shop)["node"], shop.cluster.name(node));
     let log = shop.cluster.log(node);
