@@ -128,7 +128,7 @@ pub(crate) fn of_lines(lines: impl IntoIterator<Item = Value>) -> History {
     history(changes.map(|line| (line["key"].clone(), line["document"].clone())))
 }
 
-fn delta_history(table: &Path) -> History {
+pub(crate) fn delta_history(table: &Path) -> History {
     let reader = concat!(env!("CARGO_MANIFEST_DIR"), "/readers/history.py");
     let output = Command::new(lake::python()).arg(reader).arg(table).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,18 +1,24 @@
 //! `tidegate export rewind` and `tidegate trace`.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
+use tidegate_node::clock::now_ms;
 use tidegate_tests::clock::Clock;
-use tidegate_tests::cluster::{Cluster, binaries, machine_lock};
+use tidegate_tests::cluster::{Cluster, binaries, cli, cluster_lock, machine_lock};
 use tidegate_tests::setup::Setup;
 
-use crate::every_sink::{COLLECTION, EXPORT, EverySink, STATES, TOPIC, last, of_lines};
+use crate::every_sink::{
+    COLLECTION, EXPORT, EverySink, STATES, TOPIC, delta_history, jsonl, last, of_lines, settle,
+};
 use crate::shop::{Shop, assert_history, setting};
 use crate::stage::{assert_refused, run_ok};
+use crate::tamper::Damage;
 use crate::verify::assert_equal;
+use crate::windows::{beside, cut_of};
 
 /// Notes each write to the table `orders`, and whether that went back to an older version.
 const WATCH: &str = "CREATE TABLE writes (key text, is_older boolean);
@@ -40,14 +46,31 @@ fn rewind(cluster: &Cluster, flags: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// The longest of any shard at any sink other than `postgres`, in milliseconds.
-fn lag_of_others(cluster: &Cluster) -> u64 {
-    let shards = cluster.shards(EXPORT);
-    let others = shards
-        .iter()
-        .flat_map(|it| it["sinks"].as_array().unwrap())
-        .filter(|it| it["sink"] != "postgres");
-    others.filter_map(|it| it["lag_ms"].as_u64()).max().unwrap_or(0)
+/// The age of the newest change in the sink and shard that are furthest behind, other than `postgres`, in
+/// milliseconds. Under a steady load, no lag is longer. `None` if no node answers.
+fn lag_of_others(endpoints: &str) -> Option<u64> {
+    let output = cli(endpoints, &["shard", "list", EXPORT], Stdio::null());
+    let (shown, now_ms) = (serde_json::from_slice::<Value>(&output.stdout).ok()?, now_ms());
+    let sinks = shown["shards"].as_array()?.iter().flat_map(|it| it["sinks"].as_array().unwrap());
+    let others = sinks.filter(|it| it["sink"] != "postgres");
+    let oldest = others.map(|it| it["delivered"]["committed_ms"].as_i64().unwrap_or(0)).min()?;
+    Some((now_ms - oldest).try_into().unwrap_or(0))
+}
+
+/// Runs `main`, and says what [`lag_of_others`] was meanwhile.
+fn lags_during(endpoints: &str, main: impl Future<Output = ()>) -> String {
+    let stop = AtomicBool::new(false);
+    let sample = async || {
+        let mut lags = Vec::new();
+        while !stop.load(Ordering::Relaxed) {
+            lags.extend(lag_of_others(endpoints));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        lags
+    };
+    let mut lags = beside(sample, main, &stop);
+    lags.sort_unstable();
+    format!("{} ms (median), {} ms at most", lags[lags.len() / 2], lags[lags.len() - 1])
 }
 
 /// Of the keys that begin with `k1`, 10 to 14 were last written before the hour, and 15 to 19 within it.
@@ -57,6 +80,9 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
     query(&format!(
         "UPDATE {COLLECTION} SET document = document || '{{\"total\": 0}}' WHERE key ~ '^k[12].$'; {WATCH}"
     ));
+    let endpoints = cluster.endpoints();
+    cluster.until("the load arrives", |_| lag_of_others(&endpoints) < Some(1000)).await;
+    let before = lags_during(&endpoints, tokio::time::sleep(Duration::from_secs(3)));
     rewind(cluster, "--to 1h --sink postgres --keys k1 --changes-per-second 40 --no-wait");
     assert_refused(
         &cluster.cli(&["export", "rewind", EXPORT, "--to", "5m"]),
@@ -65,17 +91,17 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
     );
     let changes =
         |it: &Cluster| rewind(it, "--show --no-wait")["sinks"][0]["changes"].as_u64().unwrap();
-    let lags = Mutex::new(Vec::new());
-    let is_under_way = |it: &Cluster| {
-        lags.lock().unwrap().push(lag_of_others(it));
-        changes(it) >= 300
-    };
-    cluster.until("it is under way", is_under_way).await;
-    for _ in 0..2 {
-        cluster.until("a kill loses no spool", |it| it.up() == 3 && it.has_copies(EXPORT)).await;
-        assert_eq!(rewind(cluster, "--show --no-wait")["state"], "running");
-        cluster.crash(cluster.busiest(EXPORT)).await;
-    }
+    let during = lags_during(&endpoints, cluster.until("it is under way", |it| changes(it) >= 300));
+    let killed = lags_during(&endpoints, async {
+        for _ in 0..2 {
+            cluster
+                .until("a kill loses no spool", |it| it.up() == 3 && it.has_copies(EXPORT))
+                .await;
+            assert_eq!(rewind(cluster, "--show --no-wait")["state"], "running");
+            cluster.crash(cluster.busiest(EXPORT)).await;
+        }
+        rewind(cluster, "--show");
+    });
     let done = rewind(cluster, "--show");
     let mended = "SELECT string_agg(key, ' ' ORDER BY key) FROM orders WHERE key ~ '^k[12].$' AND document->'total' <> '0'";
     assert_eq!(query(mended), "k15 k16 k17 k18 k19");
@@ -84,14 +110,8 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
         "5",
         "each was written once"
     );
-    let mut lags = lags.into_inner().unwrap();
-    lags.sort_unstable();
-    println!(
-        "{} changes again through 2 kills; until the first, the slowest other sink lagged by {} ms (median), {} ms at most",
-        done["sinks"][0]["changes"],
-        lags[lags.len() / 2],
-        lags[lags.len() - 1],
-    );
+    println!("{} changes again. The slowest other sink lagged by", done["sinks"][0]["changes"]);
+    println!("  before: {before}\n  during the rewind: {during}\n  through 2 kills: {killed}");
 }
 
 /// Each change of the topic is there again, in order, and says so.
@@ -188,4 +208,54 @@ async fn a_rewind_writes_again_through_kills_and_shows_no_older_state() {
     assert!(sinks.rows(&cluster, "tables") == last(&expected));
     assert_topic(&sinks, &shop);
     assert_trace(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn histories_get_what_they_lack_and_a_rewind_begins_at_a_window_or_is_canceled() {
+    let _lock = cluster_lock().await;
+    let (shop, cluster) = tokio::join!(Shop::start(300), Cluster::start(1));
+    let folder = |sink: &str| cluster.folder().join(sink);
+    let sink = |name: &str, more: &str| {
+        format!("[[sink]]\nname = '{name}'\npath = {:?}\n{more}\n", folder(name))
+    };
+    let sinks = sink("files", "kind = 'jsonl'\nrotate-bytes = 65536")
+        + &sink("history", "kind = 'delta'\nshape = 'changes'\ndelay-ms = 100")
+        + &sink("tables", "kind = 'delta'\ndelay-ms = 100");
+    shop.export(&cluster, &sinks);
+    for numbers in std::iter::once(0..20).chain(std::iter::repeat_n(100..300, 6)) {
+        shop.write(numbers).await;
+        assert_equal(&cluster, EXPORT);
+    }
+    run_ok(&cluster, &["export", "pause", EXPORT]);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let (damage, table) = (
+        Damage { deleted: "k11", ..Damage::default() },
+        folder("history").join(EXPORT).join(COLLECTION),
+    );
+    damage.lines(&folder("files"));
+    damage.parquet("delta", &table);
+    assert!(
+        !jsonl(&folder("files")).contains_key("k11") && !delta_history(&table).contains_key("k11")
+    );
+    run_ok(&cluster, &["export", "resume", EXPORT]);
+    for changes in [2, 0] {
+        let done = rewind(&cluster, "--to earliest --sink files --sink history");
+        assert_eq!([&done["sinks"][0]["changes"], &done["sinks"][1]["changes"]], [changes; 2]);
+        settle(&cluster).await;
+        assert_history("files", &jsonl(&folder("files")), &shop.history());
+        assert_history("history", &delta_history(&table), &shop.history());
+    }
+
+    shop.export(&cluster, &format!("[window]\nevery = '2s'\n{sinks}"));
+    shop.write(0..50).await;
+    cut_of(&cluster, EXPORT);
+    let next = cut_of(&cluster, EXPORT)["window"]["number"].as_u64().unwrap();
+    shop.write(40..47).await;
+    cut_of(&cluster, EXPORT);
+    let done = rewind(&cluster, &format!("--to window:{next} --sink tables"));
+    assert_eq!(done["sinks"][0]["changes"], 7, "{done:#}");
+
+    rewind(&cluster, "--to earliest --sink tables --changes-per-second 1 --no-wait");
+    assert_eq!(rewind(&cluster, "--cancel")["state"], "canceled");
+    assert_equal(&cluster, EXPORT);
 }
