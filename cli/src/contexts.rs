@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Result};
+use crate::files;
 
 /// Options for commands that do not have them as arguments or in the environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,13 +56,9 @@ impl Contexts {
             Failure::failed(format!("cannot write contexts to {}: {why}", path.display()))
         };
         let text = toml::to_string_pretty(self).map_err(|error| fail(error.to_string()))?;
-        let new = path.with_extension("new");
-        let write = || {
-            std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-            std::fs::write(&new, text)?;
-            std::fs::rename(&new, path)
-        };
-        write().map_err(|error| fail(error.to_string()))
+        let folder = path.parent().unwrap_or(path);
+        std::fs::create_dir_all(folder).map_err(|error| fail(error.to_string()))?;
+        files::replace(path, text.as_bytes())
     }
 
     /// The context `name`, or the current one; an empty one if there is neither.

@@ -45,12 +45,10 @@ fn update_memory(spool: &Spool) {
 }
 
 fn update_export(state: &State, export: &Export) {
-    let captured = |shard: &Shard| shard.captured.as_ref().map_or(0, |at| at.sequence);
     for sink in &export.sinks {
-        let behind = state.shards_of(export.id).map(|shard| {
-            let delivered = shard.delivered.get(&sink.name).map_or(0, |at| at.sequence);
-            captured(shard).saturating_sub(delivered)
-        });
+        let behind = state
+            .shards_of(export.id)
+            .map(|it| it.last_captured().saturating_sub(it.last_delivered(&sink.name)));
         telemetry::backlog(&export.name, &sink.name, behind.sum());
         if export.verification.is_some() {
             let shards = export.verified_through(&sink.name, state.shards_of(export.id));

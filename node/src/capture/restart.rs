@@ -89,7 +89,7 @@ pub(crate) async fn restart(context: &Context, shard: &Shard, epoch: Epoch) -> R
 /// copies were lost does not, even if it is longer than what was captured. This also holds for
 /// later owners, if the one that was to start a new log never did.
 pub(crate) fn continues_log(shard: &Shard, next: Sequence, made: Epoch) -> bool {
-    let captured = shard.captured.as_ref().map_or(0, |at| at.sequence);
+    let captured = shard.last_captured();
     next > Sequence(captured) && made >= Epoch(shard.anew)
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidegate_connectors::error::Result;
-use tidegate_connectors::sinks::{self, Content, FoundRow, TargetKind, key_hash};
+use tidegate_connectors::sinks::{Content, FoundRow, SinkConfig, TargetKind, key_hash, remembers};
 use tidegate_proto::Frame;
 use tidegate_proto::hex;
 use tidegate_proto::v1::{
@@ -33,6 +33,11 @@ struct Logged {
     later: HashSet<Bytes>,
 }
 
+/// Whether erasures leave this sink as it is: it never changes what it has written, or keeps nothing.
+pub(super) fn is_exempt(config: &SinkConfig) -> bool {
+    config.settings().target_kind() == TargetKind::Archive || !remembers(config)
+}
+
 /// The step that records the result, or why there is none yet. Purges the keys' dead letters.
 pub(super) async fn run(
     context: &Context,
@@ -45,7 +50,7 @@ pub(super) async fn run(
     for sink in export.sinks.iter().map(|it| &it.name) {
         let config = job.sink(sink)?;
         let kind = config.settings().target_kind();
-        if kind == TargetKind::Archive || !sinks::remembers(&config) {
+        if is_exempt(&config) {
             continue;
         }
         match live_keys(context, export, sink, &named).await {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_connectors::error::Result;
-use tidegate_connectors::sinks::{self, Erasing, FoundRow, Remains, TargetKind};
+use tidegate_connectors::sinks::{Erasing, FoundRow, Remains, SinkConfig, TargetKind};
 use tidegate_proto::v1::{Erasure, ErasureStep, Export, SinkErasure, command};
 use tokio::time::Instant;
 
@@ -16,7 +16,8 @@ use crate::roles::Context;
 use crate::roles::erased::ErasedKeys;
 use crate::verify;
 
-/// The shortest and the longest wait between two tries.
+/// The shortest and the longest wait between two tries. It grows by a quarter, more slowly than a `Backoff`:
+/// most tries wait for a compaction, which should be noticed soon.
 const RETRY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_hours(1);
 /// A try reads a whole sink. The next waits so many times as long as that took.
@@ -82,10 +83,10 @@ impl Eraser {
     async fn advance(&mut self, sink: &str, erasures: &[&Erasure]) -> Result<()> {
         let (started, mut changes) = (Instant::now(), HashMap::new());
         let config = self.context.exports.job(self.export.id).await?.sink(sink)?;
-        let exempt =
-            config.settings().target_kind() == TargetKind::Archive || !sinks::remembers(&config);
+        let exempt = check::is_exempt(&config);
         let keys = Arc::new(ErasedKeys::new(erasures.iter().copied()));
-        let remains = if exempt { Ok(None) } else { self.erase(sink, &keys, &mut changes).await };
+        let remains =
+            if exempt { Ok(None) } else { self.erase((sink, &config), &keys, &mut changes).await };
         let remains =
             remains.unwrap_or_else(|error| Some(Remains { why: error.to_string(), until_ms: 0 }));
         let (waits, until_ms) = remains.map_or_else(Default::default, |it| (it.why, it.until_ms));
@@ -110,12 +111,11 @@ impl Eraser {
     /// `changes` what each erasure had there.
     async fn erase(
         &self,
-        sink: &str,
+        (sink, config): (&str, &SinkConfig),
         keys: &Arc<ErasedKeys>,
         changes: &mut HashMap<u64, u64>,
     ) -> Result<Option<Remains>> {
         let (control, export) = (&self.context.control, &self.export);
-        let config = self.context.exports.job(export.id).await?.sink(sink)?;
         for erasure in &keys.erasures {
             verify::sinks::until_has(control, export.id, (sink, true), &erasure.upto).await?;
         }

@@ -125,7 +125,7 @@ impl World {
         // A log that starts over in this epoch may not exist yet.
         let shard = self.raft.truth.shard(id).filter(|shard| shard.anew != shard.epoch);
         let Some(shard) = shard else { return };
-        let captured = shard.captured.as_ref().map_or(0, |at| at.sequence);
+        let captured = shard.last_captured();
         let lacking = shard.in_sync.iter().find(|node| {
             let Some(machine) = self.machine_of(**node) else { return false };
             let last = self.nodes[machine]

@@ -151,7 +151,7 @@ impl World {
             }
             let delivered = shard.delivered.get(&name).map_or(0, |at| at.sequence);
             let last = self.nodes[owner].disk.logs.get(&id)?.log_state.head().last().0;
-            let captured = shard.captured.as_ref().map_or(0, |at| at.sequence);
+            let captured = shard.last_captured();
             if delivered != last || captured != last {
                 return Some(format!(
                     "shard {id}: the log ends at {last}, captured {captured}, {name} {delivered}"

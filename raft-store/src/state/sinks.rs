@@ -72,7 +72,7 @@ impl State {
     /// everything captured so far.
     pub(super) fn rows_captured(&mut self, id: ShardId, round: u32) {
         let Some(shard) = self.shards.get_mut(&id).filter(|it| it.scope.is_none()) else { return };
-        let upto = shard.captured.as_ref().map_or(0, |at| at.sequence);
+        let upto = shard.last_captured();
         let Shard { joined, delivered, .. } = shard;
         let theirs = joined.iter_mut().filter(|(_, it)| waits_for_rows(it) && it.round <= round);
         for (sink, joined) in theirs {

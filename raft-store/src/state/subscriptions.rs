@@ -76,7 +76,7 @@ impl State {
         let mut acknowledged = BTreeMap::new();
         let skips = beginning.latest || beginning.rows;
         for (id, shard) in self.shards.range_mut(all_of(export_id)).filter(|_| skips) {
-            acknowledged.insert(id.index, shard.captured.as_ref().map_or(0, |at| at.sequence));
+            acknowledged.insert(id.index, shard.last_captured());
             if beginning.rows && shard.anchor.is_some() && !has_ended(shard) {
                 request_for_sink(shard);
                 self.dirty.insert(Row::Shard(*id));

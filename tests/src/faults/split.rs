@@ -92,9 +92,8 @@ impl Arena {
             return Ok(());
         }
         let name = self.split_export.name();
-        let captured = |shard: &Shard| shard.captured.as_ref().map_or(0, |it| it.sequence);
         let before = self.split_export.of(&self.watch.cluster());
-        let before: BTreeMap<_, _> = before.iter().map(|it| (it.id, captured(it))).collect();
+        let before: BTreeMap<_, _> = before.iter().map(|it| (it.id, it.last_captured())).collect();
         let is_delivered = |it: &Self| {
             it.split_export.of(&it.watch.cluster()).iter().all(|shard| {
                 let delivered = shard.delivered.get("jsonl").map_or(0, |it| it.sequence);

@@ -136,7 +136,7 @@ async fn latest(name: &str, cluster: &mut Cluster) -> Result<Vec<u8>> {
     let export = cluster.export(name).await?;
     let shards = cluster.shards(name).await?.shards;
     let captured = shards.iter().map(|shard| {
-        let at = shard.captured.as_ref().map_or(0, |at| at.sequence);
+        let at = shard.last_captured();
         (shard.id.unwrap_or_default().index, Sequence(at))
     });
     let sequences = captured.collect();

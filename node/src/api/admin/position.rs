@@ -96,7 +96,7 @@ pub(super) async fn carry_out(
     let number = set.position_set;
     steps.report(format!("recorded as gap {number}"), set.epoch).await;
     let moved = until(control, id, |shard| position_applied(shard) >= number).await?;
-    let sequence = moved.captured.as_ref().map_or(0, |at| at.sequence);
+    let sequence = moved.last_captured();
     steps.report(format!("captured from there to sequence {sequence}"), moved.epoch).await;
     if resnapshot {
         let step = format!("snapshot {} reads all rows again meanwhile", moved.round);

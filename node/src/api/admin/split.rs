@@ -42,7 +42,7 @@ pub(super) async fn carry_out(control: &Control, plan: Split, steps: &Steps) -> 
     steps.propose(control, command::Kind::SplitShard(command)).await?;
     steps.report(format!("the split is recorded: {}", names.join(", ")), epoch).await;
     let ended = until(control, id, Shard::has_ended).await?;
-    let last = ended.captured.as_ref().map_or(0, |at| at.sequence);
+    let last = ended.last_captured();
     steps.report(format!("captured to its end, sequence {last}"), ended.epoch).await;
     for name in names {
         let child = child(control, id, &name)?;

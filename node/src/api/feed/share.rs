@@ -23,10 +23,8 @@ pub(super) fn open_shards(
 ) -> BTreeSet<u32> {
     let index = |shard: &Shard| shard.id.unwrap_or_default().index;
     let is_over = |shard: &Shard| {
-        shard.captured.as_ref().is_some_and(|at| {
-            let has_all = subscription.acknowledged_of(shard) >= at.sequence;
-            has_all && at.progress.as_ref().is_some_and(|it| it.ended) && !shard.has_rows_to_come()
-        })
+        let has_all = subscription.acknowledged_of(shard) >= shard.last_captured();
+        has_all && shard.has_ended() && !shard.has_rows_to_come()
     };
     let unfinished = || state.shards_of(export_id).filter(|shard| !is_over(shard));
     let names: BTreeSet<_> = unfinished().map(Shard::name).collect();

@@ -62,7 +62,7 @@ pub(super) fn lanes(
             state.shards_of(export.id).find(named)?.id
         });
         let parents = parents.collect();
-        let captured = Sequence(shard.captured.as_ref().map_or(0, |at| at.sequence));
+        let captured = Sequence(shard.last_captured());
         // With copies, a subscriber may have seen more than what is recorded. The log itself checks
         // whether it ends before the token.
         let seen = if shard.copied { captured.plus(AHEAD_MAX) } else { captured };

@@ -36,7 +36,7 @@ pub(crate) async fn end(
 ) -> Result<()> {
     if shard.has_ended() && !merge.progress().ended {
         let policy = policy(job.spec.snapshot.on_gap(), job.source.traits().rows);
-        let lost = shard.captured.as_ref().map_or(0, |at| at.sequence);
+        let lost = shard.last_captured();
         let name = shard.spec.as_ref().map_or("", |spec| spec.name.as_str());
         let detail = format!(
             "all copies of the spool of {name}, from which this shard was split, are lost, and \
@@ -72,7 +72,7 @@ fn heirs(state: &State, shard: &Shard) -> Vec<(ShardId, u64, u64)> {
             if child.has_ended() {
                 ended.push(child);
             } else {
-                let last = child.captured.as_ref().map_or(0, |at| at.sequence);
+                let last = child.last_captured();
                 heirs.push((child.id.unwrap_or_default(), child.epoch, last));
             }
         }

@@ -270,7 +270,7 @@ impl Uneven {
     #[must_use]
     pub fn new(state: &State, load: impl Fn(&Shard) -> u32) -> Self {
         let nodes: Vec<_> = state.nodes().collect();
-        let shards: Vec<_> = state.shards().filter(|shard| !ended(shard)).collect();
+        let shards: Vec<_> = state.shards().filter(|shard| !shard.has_ended()).collect();
         let mut problem = Planner::default().problem(state, &nodes, &shards, Instant::now());
         for (now, shard) in problem.shards.iter_mut().zip(&shards) {
             now.load = load(shard);
@@ -287,11 +287,6 @@ impl Uneven {
     }
 }
 
-fn ended(shard: &Shard) -> bool {
-    let progress = shard.captured.as_ref().and_then(|at| at.progress.as_ref());
-    progress.is_some_and(|progress| progress.ended)
-}
-
 fn up(node: &Node) -> bool {
     node.state() == NodeState::Up
 }
@@ -300,7 +295,8 @@ fn up(node: &Node) -> bool {
 fn ready(state: &State) -> Vec<&Shard> {
     let any_parents =
         state.shards().filter_map(|shard| shard.spec.as_ref()).any(|it| !it.parents.is_empty());
-    let open = state.shards().filter(|shard| any_parents && !ended(shard)).filter_map(full_name);
+    let open =
+        state.shards().filter(|shard| any_parents && !shard.has_ended()).filter_map(full_name);
     let open: HashSet<(u64, &str)> = open.collect();
     let is_ready = |shard: &&Shard| {
         let export = shard.id.unwrap_or_default().export_id;

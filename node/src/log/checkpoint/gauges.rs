@@ -8,7 +8,7 @@ use tidegate_raft_store::State;
 use tokio::time::Instant;
 
 use crate::clock;
-use crate::log::checkpoint::motion::{Motion, captured};
+use crate::log::checkpoint::motion::Motion;
 use crate::log::checkpoint::troubles::troubles;
 use crate::telemetry::{self, Delivery, Trouble};
 
@@ -29,7 +29,7 @@ pub fn tell(motion: &Motion, state: &State, node: NodeId) {
         for subscription in state.subscriptions_of(export.id) {
             let behind = state
                 .shards_of(export.id)
-                .map(|it| captured(it).saturating_sub(subscription.acknowledged_of(it)));
+                .map(|it| it.last_captured().saturating_sub(subscription.acknowledged_of(it)));
             telemetry::subscription_behind(&export.name, &subscription.name, behind.sum());
         }
     }

@@ -104,7 +104,7 @@ impl Motion {
 impl Activity {
     fn first(shard: &Shard, now: Instant, now_ms: i64) -> Self {
         // What a sink lacks now was captured after its last delivery.
-        let lacks = |sink: &&String| delivered(shard, sink) < captured(shard);
+        let lacks = |sink: &&String| shard.last_delivered(sink) < shard.last_captured();
         let times = shard.writers.keys().filter(lacks).filter_map(|sink| shard.delivered.get(sink));
         let since_ms = times.map(|at| at.at_ms).filter(|at_ms| *at_ms != 0).min();
         let age = since_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms).max(0));
@@ -113,13 +113,13 @@ impl Activity {
         Self {
             report: report(shard),
             reported: now,
-            history: VecDeque::from([(captured(shard), since)]),
+            history: VecDeque::from([(shard.last_captured(), since)]),
             sinks: BTreeMap::new(),
         }
     }
 
     fn observe(&mut self, shard: &Shard, now: Instant) {
-        let (report, end) = (report(shard), captured(shard));
+        let (report, end) = (report(shard), shard.last_captured());
         if report != self.report {
             self.report = report;
             self.reported = now;
@@ -129,7 +129,7 @@ impl Activity {
         }
         self.sinks.retain(|sink, _| shard.writers.contains_key(sink));
         for sink in shard.writers.keys() {
-            let at = delivered(shard, sink);
+            let at = shard.last_delivered(sink);
             let known = self.sinks.entry(sink.clone()).or_insert((at, now));
             if known.0 != at || at >= end {
                 *known = (at, now);
@@ -160,14 +160,6 @@ impl Activity {
 /// Identifies the last report of a shard.
 fn report(shard: &Shard) -> (u64, i64) {
     (shard.epoch, shard.captured.as_ref().map_or(0, |at| at.at_ms))
-}
-
-pub(super) fn captured(shard: &Shard) -> u64 {
-    shard.captured.as_ref().map_or(0, |at| at.sequence)
-}
-
-pub(super) fn delivered(shard: &Shard, sink: &str) -> u64 {
-    shard.delivered.get(sink).map_or(0, |at| at.sequence)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use tidegate_raft_store::State;
 use tokio::time::Instant;
 
 use crate::config::ExportSpec;
-use crate::log::checkpoint::motion::{Motion, READER_STALLED, captured, delivered};
+use crate::log::checkpoint::motion::{Motion, READER_STALLED};
 use crate::log::checkpoint::windows::WindowCheck;
 
 /// A sink is stalled if it takes nothing for this long, plus twice its `delay-ms`.
@@ -145,7 +145,7 @@ impl Check<'_> {
         {
             return None;
         }
-        let lacks = captured(shard).saturating_sub(delivered(shard, sink));
+        let lacks = shard.last_captured().saturating_sub(shard.last_delivered(sink));
         let node = self.state.node(*writer).map_or("?", |node| node.name.as_str());
         let reason = match shard.out_of_reach.iter().any(|it| it == sink) {
             true => format!("it does not answer node {node} and lacks {lacks} changes"),
@@ -211,7 +211,7 @@ impl Check<'_> {
 
     /// Whether a sink lacks changes of a parent shard, which it gets first.
     fn waits_for_parents_at(&self, shard: &Shard, sink: &str) -> bool {
-        let lacks = |parent: &Shard| delivered(parent, sink) < captured(parent);
+        let lacks = |parent: &Shard| parent.last_delivered(sink) < parent.last_captured();
         self.parents(shard).any(lacks)
     }
 }

@@ -7,7 +7,7 @@ use tidegate_raft_store::State;
 use tokio::time::Instant;
 
 use crate::clock;
-use crate::log::checkpoint::motion::{Motion, delivered};
+use crate::log::checkpoint::motion::Motion;
 
 /// A window is held back if it waits for this long. An idle MongoDB cluster may take ten seconds.
 const HELD_MS: i64 = 15_000;
@@ -34,7 +34,7 @@ impl WindowCheck<'_> {
 
     /// Whether the writer may commit nothing for now, through no fault of its own.
     pub(super) fn excuses(&self, shard: &Shard, sink: &str) -> bool {
-        let has = delivered(shard, sink);
+        let has = shard.last_delivered(sink);
         let mark = shard.captured.as_ref().and_then(|at| at.progress.as_ref()?.cut.as_ref());
         let open = mark.filter(|it| it.cut == self.windowing.cuts && self.windowing.open.is_some());
         let at_mark = open.and_then(|it| it.tally.as_ref()).is_some_and(|it| has >= it.upto());
@@ -79,7 +79,8 @@ impl WindowCheck<'_> {
         let is_stuck =
             |shard: &&Shard| still(shard) >= Duration::from_millis(HELD_MS.cast_unsigned());
         let held = |shard: &Shard| {
-            let lacks = window.upto(shard.id.unwrap_or_default().index).0 - delivered(shard, sink);
+            let lacks =
+                window.upto(shard.id.unwrap_or_default().index).0 - shard.last_delivered(sink);
             self.held(
                 shard,
                 sink,

@@ -43,7 +43,7 @@ impl Keep {
 /// the captured checkpoint to compute its progress.
 #[must_use]
 pub fn not_needed(shard: &Shard, export: &Export) -> Sequence {
-    let captured = shard.captured.as_ref().map_or(0, |at| at.sequence);
+    let captured = shard.last_captured();
     let delivered = |sink: &SinkRef| shard.delivered.get(&sink.name).map_or(0, |at| at.sequence);
     let kept_for = export.sinks.iter().filter(|sink| !shard.set_aside.contains_key(&sink.name));
     let least = kept_for.map(delivered).min();

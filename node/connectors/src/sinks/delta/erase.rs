@@ -11,7 +11,6 @@ use arrow::compute::kernels::zip::zip;
 use arrow::compute::nullif;
 use arrow::datatypes::{Field, Int64Type};
 use bytes::Bytes;
-use parquet::arrow::ProjectionMask;
 use roaring::RoaringTreemap;
 
 use super::columns::KEY_BYTES;
@@ -131,13 +130,9 @@ impl Eraser<'_> {
 
 /// The numbers of the erased rows. CPU-bound.
 fn search(file: &OldFile, erasing: &Erasing) -> Result<RoaringTreemap> {
-    let reader = file::open(file).and_then(|reader| {
-        let wanted = ProjectionMask::columns(reader.parquet_schema(), IDENTITY);
-        reader.with_projection(wanted).build()
-    });
     let (mut found, mut first) = (RoaringTreemap::new(), 0);
-    for rows in reader.map_err(|error| damaged(&file.path, error))? {
-        let rows = rows.map_err(|error| damaged(&file.path, error))?;
+    for rows in file::columns(file, IDENTITY)? {
+        let rows = rows?;
         found.extend(erased(&rows, erasing).values().set_indices().map(|row| first + row as u64));
         first += rows.num_rows() as u64;
     }

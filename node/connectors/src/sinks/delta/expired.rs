@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use arrow::array::AsArray as _;
 use arrow::datatypes::Int64Type;
-use parquet::arrow::ProjectionMask;
 use tidegate_proto::v1::{Window, WindowShard};
 
+use super::SYSTEM;
 use super::file::{self, OldFile};
 use super::names::Paths;
 use super::read_back::{fetch, newest};
-use super::{SYSTEM, damaged};
 use crate::error::Result;
 use crate::kit::compute;
 use crate::sinks::erasing::ERASED;
@@ -70,14 +69,10 @@ fn least(manifest: &Manifest, range: &WindowShard) -> u64 {
 impl Found {
     /// CPU-bound.
     fn count(&mut self, file: &OldFile, window: &Window) -> Result<()> {
-        let reader = file::open(file).and_then(|reader| {
-            let wanted = ProjectionMask::columns(reader.parquet_schema(), COLUMNS);
-            reader.with_projection(wanted).build()
-        });
         let ranges =
             BTreeMap::from_iter(window.shards.iter().map(|it| (&*it.name, it.after + 1..=it.upto)));
-        for rows in reader.map_err(|error| damaged(&file.path, error))? {
-            let rows = rows.map_err(|error| damaged(&file.path, error))?;
+        for rows in file::columns(file, COLUMNS)? {
+            let rows = rows?;
             let [shards, sequences, operations] = COLUMNS.map(|name| rows.column_by_name(name));
             let [shards, operations] = [shards, operations].map(|it| it?.as_string_opt::<i32>());
             let sequences = sequences.and_then(|it| it.as_primitive_opt::<Int64Type>());

@@ -7,6 +7,7 @@ use arrow::array::{ArrayRef, BooleanArray, RecordBatch, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use bytes::Bytes;
 use parquet::arrow::ArrowWriter;
+use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{
     ArrowReaderOptions, ParquetRecordBatchReaderBuilder, RowSelection,
 };
@@ -153,6 +154,19 @@ pub(super) fn open(file: &OldFile) -> Result<ParquetRecordBatchReaderBuilder<Byt
     let is_live = BooleanArray::from_iter((0..rows).map(|row| Some(!file.dead.contains(row))));
     let batch = (COPIED_BYTES_MAX / row_bytes.max(1)).clamp(1, COPIED_ROWS_MAX);
     Ok(reader.with_row_selection(RowSelection::from_filters(&[is_live])).with_batch_size(batch))
+}
+
+/// All rows of `file`, also those that are deleted, with only those of `columns` that it has.
+pub(super) fn columns<'a>(
+    file: &'a OldFile,
+    columns: [&str; 3],
+) -> Result<impl Iterator<Item = Result<RecordBatch>> + use<'a>> {
+    let reader = open(file).and_then(|reader| {
+        let wanted = ProjectionMask::columns(reader.parquet_schema(), columns);
+        reader.with_projection(wanted).build()
+    });
+    let reader = reader.map_err(|error| damaged(&file.path, error))?;
+    Ok(reader.map(|rows| rows.map_err(|error| damaged(&file.path, error))))
 }
 
 pub(super) fn unwritten(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
