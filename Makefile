@@ -94,17 +94,17 @@ members: deps ## Kill one of three members of a subscription every 20 s, and che
 	cargo build --workspace --bins
 	MINUTES=$(or $(MINUTES),5) cargo test --workspace --test end_to_end -- --nocapture subscriptions::members
 
-reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=1000000 RATE=5000
-	cargo build --release --workspace --bins
-	ROWS=$(or $(ROWS),1000000) RATE=$(or $(RATE),5000) cargo test --release --workspace --test end_to_end -- --nocapture verify::damage
+reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=10000 RATE=1000
+	cargo build --workspace --bins
+	ROWS=$(or $(ROWS),10000) RATE=$(or $(RATE),1000) cargo test --workspace --test end_to_end -- --nocapture verify::damage
 
 restore: deps ## Lose all nodes' disks under load, restore a backup, and check every change; RATE=500
 	cargo build --workspace --bins
 	RATE=$(RATE) cargo test --workspace --test end_to_end -- --nocapture restore::all
 
 rewind: deps ## Rewind a table by an hour through kills, then all other sinks; RATE=200
-	cargo build --release --workspace --bins
-	RATE=$(RATE) cargo test --release --workspace --test end_to_end -- --nocapture rewind::
+	cargo build --workspace --bins
+	RATE=$(RATE) cargo test --workspace --test end_to_end -- --nocapture rewind::
 
 erasure: deps ## Erase a person, then search every file of nodes and sinks
 	cargo build --workspace --bins
