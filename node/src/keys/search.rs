@@ -65,7 +65,8 @@ impl SinkSearch<'_> {
             }
             Ok(())
         });
-        let reading = Reading { shards: sinks::positions(&shards, sink), collections, keys, take };
+        let shards = sinks::positions(&shards, sink);
+        let reading = Reading { shards, collections, keys, ids: None, take };
         if let Some(damage) = back.read(Arc::new(reading)).await?.damage.first() {
             return Err(Error::new(
                 ErrorKind::Corrupt,

@@ -15,7 +15,7 @@ use tonic::Streaming;
 
 use super::SYSTEM;
 use super::look::Look;
-use super::messages::{Digests, Findings, PageOrder};
+use super::messages::{Digests, Findings, PageOrder, Terms};
 use super::run::{Run, Target};
 use super::scan::Scanned;
 use super::spread::Job;
@@ -70,18 +70,28 @@ impl Assistant {
     ) -> Result<Look> {
         let mut assistant = Self::open(run, node, &run.targets[*target..=*target]).await?;
         let look = async {
-            assistant.send_entries(scanned, *target).await?;
-            let findings: Findings =
-                assistant.ask(Kind::Comparison(terms.encode_to_vec().into())).await?;
+            let runs = assistant.send_entries(scanned, *target, terms).await?;
+            let terms = Terms { runs, ..terms.clone() }.encode_to_vec();
+            let findings: Findings = assistant.ask(Kind::Comparison(terms.into())).await?;
             Ok(Look::from(findings))
         };
         while_up(run, node, look).await
     }
 
-    /// Ends early if the node does, whose response then says why.
-    async fn send_entries(&self, scanned: &Arc<Scanned>, target: usize) -> Result<()> {
-        let (run, scanned) = (Arc::clone(&self.run), Arc::clone(scanned));
-        let spill = Arc::new(blocking(SYSTEM, move || scanned.spill(&run, target)).await?);
+    /// Sends those that `terms` need, and returns where their runs end. Stops early if the node does, whose
+    /// response then says why.
+    async fn send_entries(
+        &self,
+        scanned: &Arc<Scanned>,
+        target: usize,
+        terms: &Terms,
+    ) -> Result<Vec<u64>> {
+        let (run, scanned, ids) = (Arc::clone(&self.run), Arc::clone(scanned), terms.ids());
+        let needed = move || match (scanned.spill(&run, target)?, ids) {
+            (all, None) => Ok(all),
+            (mut all, Some(ids)) => all.narrowed(&ids, &run.work),
+        };
+        let spill = Arc::new(blocking(SYSTEM, needed).await?);
         for range in spill.parts() {
             let spill = Arc::clone(&spill);
             let part = blocking(SYSTEM, move || spill.part(range)).await?;
@@ -89,7 +99,7 @@ impl Assistant {
                 break;
             }
         }
-        Ok(())
+        Ok(spill.ends().to_vec())
     }
 
     /// False if the call has ended.

@@ -26,7 +26,7 @@ struct Round<'a> {
 /// By target, what has stayed different.
 pub(super) async fn compare(run: &Arc<Run>, scanned: &Arc<Scanned>) -> Result<Vec<Result<Look>>> {
     let (round, upto) = (Round { run, scanned, here: Mutex::new(()) }, run.catch_up().await?);
-    let jobs = (0..run.targets.len()).map(|target| (target, scanned.terms(target, &upto)));
+    let jobs = (0..run.targets.len()).map(|target| (target, scanned.terms(&upto, None)));
     let mut looks = Vec::from_iter(round.look_at(jobs.collect()).await?.into_iter().map(|it| it.1));
     // What is different twice is not a commit, a merge of files or a change of owners in progress.
     round.look_again(&mut looks, Look::confirm).await?;
@@ -51,8 +51,8 @@ impl Round<'_> {
         }
         let upto = self.run.catch_up().await?;
         let jobs = looks.iter().enumerate().filter_map(|(target, first)| {
-            let ids = first.as_ref().ok().filter(|it| it.has_suspects())?.suspects.keys().copied();
-            Some((target, self.scanned.terms(target, &upto).narrowed(ids)))
+            let suspects = first.as_ref().ok().filter(|it| it.has_suspects())?.suspect_keys();
+            Some((target, self.scanned.terms(&upto, Some(suspects))))
         });
         for (target, again) in self.look_at(jobs.collect()).await? {
             match (&mut looks[target], again) {

@@ -13,7 +13,7 @@ use tidegate_raft_store::State;
 
 use super::entry::{Entry, Record as _};
 use super::judge::{Finding, Judge, Known, Verdict};
-use super::messages::{Findings, FoundKey, Terms};
+use super::messages::{Entries, Findings, FoundKey, Terms};
 use super::notes::OpenNotes;
 use super::run::{Run, Target};
 use super::spill::{Sorted, Spill};
@@ -70,8 +70,11 @@ pub(super) async fn look(
 
     run.doing.begin(format!("reads sink {}{again}", sink.name));
     let found = OpenNotes::new(run, target, only.clone()).await?;
+    let collections = run.collections(collections.iter().cloned());
+    // A history has no index of its keys.
+    let keys = if sink.is_table { terms.few_keys() } else { Vec::new() };
     let Coverage { keeps, may_repeat, mut damage } =
-        found.read_sink(&shards, run.collections(collections.iter().cloned())).await?;
+        found.read_sink(&shards, collections, keys).await?;
 
     run.doing.begin(format!("reads the changes that sink {} should have", sink.name));
     let ends = readers::ends(&run.context, &run.shards, false).await?;
@@ -132,6 +135,15 @@ pub(super) fn each_key(
     Ok(())
 }
 
+impl Suspect {
+    /// With its names and its shard, and as its content the remedy.
+    fn entry(&self, id: u128) -> Entry {
+        let Self { collection, key, shard, remedy, .. } = self;
+        let row = FoundRow::with_id(id, collection, key, remedy.unwrap_or_default());
+        Entry::new(&FoundRow { change: shard.map(|shard| (shard, 0)), ..row })
+    }
+}
+
 impl Look {
     fn note(
         &mut self,
@@ -189,6 +201,11 @@ impl Look {
         !self.suspects.is_empty() || !self.counts.damage.is_empty()
     }
 
+    pub(super) fn suspect_keys(&self) -> Entries {
+        let entries = self.suspects.iter().map(|(id, it)| it.entry(*id));
+        Entries { entries: entries.collect() }
+    }
+
     /// Keeps only what a later look has found too.
     pub(super) fn confirm(&mut self, again: Self) {
         (self.suspects, self.ends, self.counts.damage) =
@@ -238,15 +255,12 @@ impl Look {
 
 impl From<Look> for Findings {
     fn from(look: Look) -> Self {
-        let found = |(id, it): (u128, Suspect)| {
-            let row = FoundRow::with_id(id, &it.collection, &it.key, it.remedy.unwrap_or_default());
-            FoundKey {
-                entry: Entry::new(&FoundRow { change: it.shard.map(|shard| (shard, 0)), ..row }),
-                has_remedy: it.remedy.is_some(),
-                page: it.page,
-                kind: it.kind.into(),
-                state: it.state.into(),
-            }
+        let found = |(id, it): (u128, Suspect)| FoundKey {
+            entry: it.entry(id),
+            has_remedy: it.remedy.is_some(),
+            page: it.page,
+            kind: it.kind.into(),
+            state: it.state.into(),
         };
         Self {
             counts: look.counts,

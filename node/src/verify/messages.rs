@@ -5,11 +5,14 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use tidegate_proto::v1::Comparison;
 
-use super::entry::{Entry, PageStart};
+use super::entry::{Entry, PageStart, Record as _};
 
 /// Rises whenever these messages, the files of a verification or the digests of a sink change. Nodes work
 /// together, and continue from files, only if it is the same.
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
+/// The most keys that are looked up in one query, and the most bytes of them.
+const FEW_KEYS: usize = 1000;
+const FEW_BYTES: usize = 256 << 10;
 
 /// A page to read; its `rows` are not known yet.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -57,12 +60,12 @@ pub(super) struct Terms {
     /// Those that the source has rows of.
     #[prost(string, repeated, tag = "3")]
     pub(super) collections: Vec<String>,
-    /// Where the runs of the source's entries end.
+    /// For another node: where the runs of the source's entries end.
     #[prost(uint64, repeated, tag = "4")]
     pub(super) runs: Vec<u64>,
-    /// The ids of the keys to compare, one after the other; `None` for all.
-    #[prost(bytes = "vec", optional, tag = "5")]
-    only: Option<Vec<u8>>,
+    /// The keys to compare, by their ids and names; `None` for all.
+    #[prost(message, optional, tag = "5")]
+    pub(super) only: Option<Entries>,
 }
 
 /// A [`Look`](super::look::Look) on its way back.
@@ -98,24 +101,15 @@ pub(super) struct FoundKey {
 }
 
 impl Terms {
-    /// For a look at all keys.
-    pub(super) fn new(
-        from: Vec<u64>,
-        upto: Vec<u64>,
-        collections: Vec<String>,
-        runs: Vec<u64>,
-    ) -> Self {
-        Self { from, upto, collections, runs, only: None }
-    }
-
-    /// For one at only the keys with these ids.
-    pub(super) fn narrowed(self, ids: impl Iterator<Item = u128>) -> Self {
-        Self { only: Some(ids.flat_map(u128::to_le_bytes).collect()), ..self }
-    }
-
-    /// `None` for all keys.
+    /// Of the keys to compare; `None` for all.
     pub(super) fn ids(&self) -> Option<HashSet<u128>> {
-        let (ids, _) = self.only.as_ref()?.as_chunks();
-        Some(ids.iter().copied().map(u128::from_le_bytes).collect())
+        Some(self.only.as_ref()?.entries.iter().map(Entry::id).collect())
+    }
+
+    /// The same, encoded, if they are few enough for a target to look them up; else none.
+    pub(super) fn few_keys(&self) -> Vec<Bytes> {
+        let keys = || self.only.iter().flat_map(|it| &it.entries).map(|it| &it.key);
+        let is_few = keys().count() <= FEW_KEYS && keys().map(Vec::len).sum::<usize>() <= FEW_BYTES;
+        keys().filter(|_| is_few).cloned().map(Bytes::from).collect()
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use tidegate_connectors::error::Result;
 use tidegate_connectors::kit::{blocking, unfinished};
 use tidegate_connectors::sinks::{Coverage, FoundRow, Reading};
@@ -81,18 +82,18 @@ impl OpenNotes {
         })))
     }
 
-    /// Takes what its sink has of these collections.
+    /// Takes what its sink has of these collections, and unless `keys` is empty, may read only those.
     pub(super) async fn read_sink(
         &self,
         shards: &[Shard],
         collections: BTreeSet<String>,
+        keys: Vec<Bytes>,
     ) -> Result<Coverage> {
         let (notes, Target { name, back, .. }) = (Arc::clone(&self.0), self.0.target());
         let (shards, take) =
             (sinks::positions(shards, name), Box::new(move |row: FoundRow<'_>| notes.take(&row)));
-        Arc::clone(back)
-            .read(Arc::new(Reading { shards, collections, keys: Vec::new(), take }))
-            .await
+        let ids = self.0.only.clone();
+        Arc::clone(back).read(Arc::new(Reading { shards, collections, keys, ids, take })).await
     }
 
     pub(super) fn sorted(self) -> Result<Sorted<Entry>> {

@@ -55,7 +55,7 @@ async fn find(run: &Arc<Run>, target: usize, rewind: &Rewind) -> Result<BTreeMap
     let mut collections = run.collections([]);
     collections.extend(changes.0.collections());
     let found = OpenNotes::new(run, target, None).await?;
-    if let Some(damage) = found.read_sink(&shards, collections).await?.damage.first() {
+    if let Some(damage) = found.read_sink(&shards, collections, Vec::new()).await?.damage.first() {
         let why = format!(
             "{damage}, and may have changes that seem to be lacking; restore or correct that first"
         );

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::backoff::Backoff;
 use tidegate_connectors::kit::blocking;
-use tidegate_connectors::sinks::{ReadBack, remembers};
+use tidegate_connectors::sinks::{ReadBack, TargetKind, remembers};
 use tidegate_connectors::transform::SourceShape;
 use tidegate_proto::is_sampled;
 use tidegate_proto::v1::{
@@ -62,6 +62,8 @@ pub(super) struct Target {
     pub(super) back: Arc<dyn ReadBack>,
     /// It shows changes only once their window is published.
     pub(super) withholds: bool,
+    /// It has one row for each key.
+    pub(super) is_table: bool,
     /// Of all keys, those that are compared.
     percent: u32,
 }
@@ -261,7 +263,8 @@ impl Run {
         let asked = Some(self.order.percent).filter(|it| *it > 0).unwrap_or(100);
         let (withholds, percent) =
             (config.settings().withholds(), asked.min(self.export.percent(name)));
-        Ok(Some(Target { name: name.to_owned(), back, withholds, percent }))
+        let is_table = config.settings().target_kind() == TargetKind::Table;
+        Ok(Some(Target { name: name.to_owned(), back, withholds, is_table, percent }))
     }
 
     /// By shard, a sequence up to which the log has all that the source has committed by now.

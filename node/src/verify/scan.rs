@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::assistant::{self, Assistant};
 use super::entry::PageStart;
-use super::messages::{Digests, PageOrder, Terms};
+use super::messages::{Digests, Entries, PageOrder, Terms};
 use super::pages::{Digester, portion};
 use super::run::Run;
 use super::spill::Spill;
@@ -140,17 +140,14 @@ impl Worker {
 impl Scanned {
     /// The entries of the target with this index; after the last target, the pages. Blocks.
     pub(super) fn spill(&self, run: &Run, index: usize) -> Result<Spill> {
-        Spill::open(&run.work.join(format!("source-{index}")), self.runs_of(index))
+        let runs = self.runs.get(index).cloned().unwrap_or_default();
+        Spill::open(&run.work.join(format!("source-{index}")), runs)
     }
 
-    /// For a look at all keys of this target.
-    pub(super) fn terms(&self, target: usize, upto: &[u64]) -> Terms {
+    /// For a look at `only` these keys, or at all.
+    pub(super) fn terms(&self, upto: &[u64], only: Option<Entries>) -> Terms {
         let collections = self.collections.iter().cloned().collect();
-        Terms::new(self.from.clone(), upto.to_vec(), collections, self.runs_of(target))
-    }
-
-    fn runs_of(&self, index: usize) -> Vec<u64> {
-        self.runs.get(index).cloned().unwrap_or_default()
+        Terms { from: self.from.clone(), upto: upto.to_vec(), collections, runs: Vec::new(), only }
     }
 }
 
@@ -237,13 +234,16 @@ impl Scan {
         self.at.collections.extend(collections);
         self.at.rows += rows;
         self.run.doing.count(rows);
-        let next = next.map(|cursor| {
-            self.at.open[index].cursor = cursor.into();
-            self.next_page(index)
-        });
-        if next.is_none() {
-            self.at.open.remove(index);
-        }
+        let next = match next {
+            Some(cursor) => {
+                self.at.open[index].cursor = cursor.into();
+                Some(self.next_page(index))
+            }
+            None => {
+                self.at.open.remove(index);
+                None
+            }
+        };
         if self.saved.elapsed() >= SAVE_INTERVAL {
             self.save()?;
         }

@@ -8,7 +8,7 @@
 //! checksum. All calls block.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashSet};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::ops::Range;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::entry::Record;
+use super::entry::{Entry, Record};
 
 /// The size of a run, and what is read of each at a time.
 const RUN_BYTES: usize = 4 << 20;
@@ -73,6 +73,22 @@ impl Spill {
 
     fn of(file: File, ends: Vec<u64>) -> Self {
         Self { file: Arc::new(file), ends, buffer: Vec::new(), index: Vec::new() }
+    }
+
+    /// A new one on the disk of `folder`, with only the entries that have these ids.
+    pub(super) fn narrowed(&mut self, ids: &HashSet<u128>, folder: &Path) -> Result<Self> {
+        let (mut all, mut same, mut few) =
+            (self.sorted::<Entry>()?, vec![], Self::unnamed(folder)?);
+        while let Some(id) = all.peek() {
+            all.take(id, &mut same)?;
+            same.iter().filter(|_| ids.contains(&id)).try_for_each(|it| few.push(it))?;
+        }
+        few.end_run().map(|()| few)
+    }
+
+    /// Where its runs end. Does not block.
+    pub(super) fn ends(&self) -> &[u64] {
+        &self.ends
     }
 
     /// Its runs, cut into what [`Spill::part`] reads for [`Copied::append`]. Does not block.
@@ -212,6 +228,8 @@ fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use tidegate_connectors::sinks::{Content, FoundRow};
+
     use super::super::entry::PageStart;
     use super::*;
 
@@ -260,6 +278,22 @@ mod tests {
         let records = read(&mut copy.into_spill(ends).unwrap()).unwrap();
         assert_eq!((records.len(), &records), (5000, &read(&mut spill).unwrap()));
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_narrowed_one_has_all_entries_of_its_ids() {
+        let folder = tempfile::tempdir().unwrap();
+        let entry = |id| Entry::new(&FoundRow::with_id(id, "orders", &[1; 1000], Content::Absent));
+        let mut all = Spill::unnamed(folder.path()).unwrap();
+        (0..10_000).try_for_each(|at| all.push(&entry(at % 5000))).unwrap();
+        let mut few = all.narrowed(&[7, 4999, 6000].into(), folder.path()).unwrap();
+        assert_eq!(few.ends().len(), 1);
+        let (mut sorted, mut same) = (few.sorted::<Entry>().unwrap(), Vec::new());
+        for id in [7, 4999] {
+            sorted.take(id, &mut same).unwrap();
+            assert_eq!(same, [entry(id), entry(id)]);
+        }
+        assert_eq!(sorted.peek(), None);
     }
 
     #[test]

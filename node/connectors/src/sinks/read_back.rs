@@ -3,7 +3,7 @@
 //! A sink says what a document must look like in its target, and what it finds there. Both are digests
 //! of values, so nothing that was stored beside those is trusted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -122,6 +122,8 @@ pub struct Reading {
     pub collections: BTreeSet<String>,
     /// Encoded; rows of others may be left out. Empty for all.
     pub keys: Vec<Bytes>,
+    /// By [`ReadBack::id`]; the content of others may be reported as unknown. `None` for all.
+    pub ids: Option<Arc<HashSet<u128>>>,
     /// May block. An error ends the reading.
     pub take: Box<Take>,
 }
@@ -164,6 +166,16 @@ impl Reading {
     /// Each shard's index and name.
     pub(super) fn names(&self) -> impl Iterator<Item = (u32, &str)> {
         (0..).zip(self.shards.iter().map(|(name, _)| name.as_str()))
+    }
+
+    /// Hands `row` over, with its `content` if that is asked for.
+    pub(super) fn report(
+        &self,
+        row: FoundRow<'_>,
+        content: impl FnOnce() -> Result<Content>,
+    ) -> Result<()> {
+        let is_asked = self.ids.as_ref().is_none_or(|ids| ids.contains(&row.id));
+        (self.take)(if is_asked { FoundRow { content: content()?, ..row } } else { row })
     }
 
     /// Fails if a folder `has` less of a shard than was delivered: then it is not the sink's, and each

@@ -102,6 +102,15 @@ fn changes_at_rest(sinks: &EverySink) -> BTreeSet<String> {
     sinks.database.query(sql).lines().map(str::to_owned).collect()
 }
 
+/// The second look asks a table for only the keys that differ. The sink would have cut this one.
+fn assert_long_key_is_found(cluster: &Cluster, sinks: &EverySink) {
+    sinks.database.query(&format!(
+        "INSERT INTO {COLLECTION} (key, document, tidegate_key) VALUES ('y', '{{}}', repeat('y', 2100)::bytea)"
+    ));
+    let (code, long) = verify(cluster, EXPORT, &["--sink", "postgres"]);
+    assert_eq!((code, total(&long, "differences")), (1, 1), "{long:#}");
+}
+
 /// How often nodes have logged that they read the source for another, compared a sink for it, and refused to.
 fn assistance(cluster: &Cluster) -> [usize; 3] {
     let logs: String = (0..3).map(|node| cluster.log(node)).collect();
@@ -181,4 +190,5 @@ async fn planted_damage_is_found_and_repaired_under_load() {
     assert_eq!(sinks.database.query(&query).trim(), expected);
     assert_eq!(verify(&cluster, EXPORT, &["--sink", "tables", "--sink", "postgres"]).0, 0);
     assert!(sinks.rows(&cluster, "tables") == sinks.rows(&cluster, "postgres"));
+    assert_long_key_is_found(&cluster, &sinks);
 }

@@ -20,8 +20,9 @@ struct Shop {
 
 impl Shop {
     async fn start(nodes: usize, rows: u32) -> Self {
+        let database = Postgres::start(&["max_prepared_transactions=1"]);
         let (store, database, cluster) =
-            tokio::join!(Documents::start(), Postgres::start(&[]), Cluster::start(nodes));
+            tokio::join!(Documents::start(), database, Cluster::start(nodes));
         for first in (0..rows).step_by(100) {
             let row = |it| (format!("k{it}"), json!({ "total": it, "email": "a@b" }).to_string());
             store.write("orders", (first..first + 100).map(row)).await.unwrap();
@@ -173,4 +174,34 @@ async fn it_survives_the_loss_of_an_assistant_and_a_restart_and_moves_if_its_nod
     let node = shop.start_slowly().await;
     shop.cluster.kill(node).await;
     assert_ne!(assert_found(&shop)["node"], shop.cluster.name(node));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sink_is_compared_again_if_its_assistant_is_killed() {
+    let _lock = cluster_lock().await;
+    let mut shop = Shop::start(3, 300).await;
+    shop.apply(&format!(
+        "[[sink]]\nname = 'copy'\nkind = 'postgres'\nurl = '{}'\ntls = false\ntable = 'copy_{{collection}}'",
+        shop.database.url()
+    ));
+    assert_equal(&shop.cluster, EXPORT);
+    let are_apart = |shards: Vec<Value>| shards[0]["reader"] != shards[1]["reader"];
+    let is_spread = |it: &Cluster| are_apart(it.shards(EXPORT)) && it.has_copies(EXPORT);
+    shop.cluster.until("two nodes write, and all have copies", is_spread).await;
+    shop.database
+        .query("DELETE FROM orders WHERE key = 'k7'; DELETE FROM copy_orders WHERE key = 'k8'");
+    shop.database.query("BEGIN; LOCK TABLE orders, copy_orders; PREPARE TRANSACTION 'held'");
+
+    run(&shop.cluster, EXPORT, &["--no-wait"]);
+    let assistant = |it: &Cluster| {
+        let doing = shop.last()["doing"].to_string();
+        (0..3).find(|node| doing.contains(&format!("node {} reads sink", it.name(*node))))
+    };
+    shop.cluster.until("another node reads a sink", |it| assistant(it).is_some()).await;
+    let assistant = assistant(&shop.cluster).unwrap();
+    shop.cluster.kill(assistant).await;
+    shop.database.query("ROLLBACK PREPARED 'held'");
+    let (code, answer) = run(&shop.cluster, EXPORT, &["--show"]);
+    let expected = ["copy k8 missing open", "postgres k7 missing open"].map(str::to_owned);
+    assert_eq!((code, found(&answer)), (1, expected.into()), "{answer:#}");
 }

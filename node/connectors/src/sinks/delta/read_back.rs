@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray as _, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
 use arrow::datatypes::{
     Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType,
 };
@@ -81,14 +81,6 @@ impl DeltaReadBack {
         let own = own.map(|name| rows.column_by_name(name));
         for row in 0..rows.num_rows() {
             let [key, text, document, shard, sequence] = own.map(|it| cell(it?, row));
-            let mut columns = ColumnSum::default();
-            for (name, column) in &compared {
-                cell(column, row).map(|cell| add(name, cell, &mut columns)).transpose()?;
-            }
-            let content = match text_of(document) {
-                None if self.config.shape == Shape::Changes => Content::Absent,
-                json => columns.with(json.unwrap_or_default().as_bytes()),
-            };
             // Another program may fill only the columns that it knows.
             let key = match key {
                 Some(Cell::Binary(key)) => Bytes::copy_from_slice(key),
@@ -99,10 +91,10 @@ impl DeltaReadBack {
                 (Some(shard), Some(Cell::Bigint(at))) => Some((*shard, at.cast_unsigned())),
                 _ => None,
             };
-            (reading.take)(FoundRow {
-                change,
-                commit,
-                ..FoundRow::new(collection, &key, content)
+            let found = FoundRow::new(collection, &key, Content::Unknown);
+            reading.report(FoundRow { change, commit, ..found }, || match text_of(document) {
+                None if self.config.shape == Shape::Changes => Ok(Content::Absent),
+                json => Ok(sum_of(&compared, row)?.with(json.unwrap_or_default().as_bytes())),
             })?;
         }
         Ok(())
@@ -167,6 +159,14 @@ pub(super) async fn fetch(store: &Store, paths: &Paths, file: &Add) -> Result<Op
 pub(super) async fn newest(store: &Store, paths: &Paths) -> Result<Log> {
     let mut log = Log::new(store.clone(), paths.clone(), Tombstones::Skipped);
     log.refresh().await.map(|()| log)
+}
+
+fn sum_of(columns: &[(&str, &ArrayRef)], row: usize) -> Result<ColumnSum> {
+    let mut sum = ColumnSum::default();
+    for (name, column) in columns {
+        cell(column, row).map(|cell| add(name, cell, &mut sum)).transpose()?;
+    }
+    Ok(sum)
 }
 
 fn add(name: &str, cell: Cell<'_>, columns: &mut ColumnSum) -> Result<()> {

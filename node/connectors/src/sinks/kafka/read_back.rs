@@ -160,14 +160,16 @@ impl KafkaReadBack {
             None => (collection.to_owned(), shown(written), row_id(collection, written)),
         };
         let (collection, key) = (collection.as_str(), key.as_bytes());
-        let content = match (record.payload(), &self.typed) {
-            (None, _) => Some(Content::Absent),
-            (Some(value), Some(typed)) => typed.found(collection, value, own.is_some())?,
-            (Some(value), None) => self.content_of(value),
-        };
-        let content = content.unwrap_or_else(|| ColumnSum::default().with(b""));
         let commit = Commit::Record(record.topic(), record.partition(), record.offset());
-        (scan.reading.take)(FoundRow { id, collection, key, content, change, arrival, commit })
+        let found = FoundRow::with_id(id, collection, key, Content::Unknown);
+        scan.reading.report(FoundRow { change, arrival, commit, ..found }, || {
+            let content = match (record.payload(), &self.typed) {
+                (None, _) => Some(Content::Absent),
+                (Some(value), Some(typed)) => typed.found(collection, value, own.is_some())?,
+                (Some(value), None) => self.content_of(value),
+            };
+            Ok(content.unwrap_or_else(|| ColumnSum::default().with(b"")))
+        })
     }
 
     /// `None` if it has not the form of this sink's values.

@@ -113,16 +113,17 @@ fn take(rows: &RecordBatch, file: &DataFile, shard: u32, reading: &Reading) -> O
     let (sequences, documents) = (sequences?.as_primitive_opt::<UInt64Type>()?, documents?);
     let (texts, keys) = (texts?.as_string_opt::<i32>()?, keys?.as_binary_opt::<i32>()?);
     Some((0..rows.num_rows()).try_for_each(|row| {
-        let mut columns = ColumnSum::default();
-        columns.add("key", texts.value(row).as_bytes());
-        let content = match documents.as_string_opt::<i32>() {
-            _ if documents.is_null(row) => Content::Absent,
-            Some(json) => columns.with(json.value(row).as_bytes()),
-            None => columns.with(&json_of(documents, row).unwrap_or_default()),
-        };
-        let found = FoundRow::new(&file.collection, keys.value(row), content);
+        let found = FoundRow::new(&file.collection, keys.value(row), Content::Unknown);
         let (change, commit) = (Some((shard, sequences.value(row))), Commit::File(&file.path));
-        (reading.take)(FoundRow { change, commit, ..found })
+        reading.report(FoundRow { change, commit, ..found }, || {
+            let mut columns = ColumnSum::default();
+            columns.add("key", texts.value(row).as_bytes());
+            Ok(match documents.as_string_opt::<i32>() {
+                _ if documents.is_null(row) => Content::Absent,
+                Some(json) => columns.with(json.value(row).as_bytes()),
+                None => columns.with(&json_of(documents, row).unwrap_or_default()),
+            })
+        })
     }))
 }
 

@@ -1,7 +1,7 @@
 //! Reads tables back in the order of their primary keys. Each page is a statement of its own: a long
 //! transaction would hold back the vacuum, and keep writers from adding columns.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error as StdError;
 use std::sync::Arc;
 
@@ -113,9 +113,10 @@ impl PostgresReadBack {
         let names = names.chain(self.parts(table).iter().map(|it| it.name.as_str())).map(|name| {
             if existing.iter().any(|it| it.name == name) { quoted(name) } else { "NULL".to_owned() }
         });
-        let keys = Vec::from_iter(
-            keys.iter().map(|it| format!("decode('{}', 'hex')", hex::encode(&stored_key(it)))),
-        );
+        // Of a row that another program has written, only the stored key may be known.
+        let keys = BTreeSet::from_iter(keys.iter().flat_map(|it| [stored_key(it), it.clone()]));
+        let keys =
+            Vec::from_iter(keys.iter().map(|it| format!("decode('{}', 'hex')", hex::encode(it))));
         let (transaction, only) = match keys.is_empty() {
             true => ("NULL::bigint", String::new()),
             false => ("xmin::text::bigint", format!("AND tidegate_key IN ({})", keys.join(", "))),
@@ -161,16 +162,7 @@ impl PostgresReadBack {
 
     fn take(&self, row: &Row, scan: &Scan) -> Result<()> {
         let wire = |index| get::<Option<Wire<'_>>>(row, index).map(|it| it.map(|it| it.0));
-        let (text, mut columns) = (wire(3)?.unwrap_or_default(), ColumnSum::default());
-        columns.add(Cell::Key.name(), text);
-        for (index, column) in (OWN..).zip(self.parts(&scan.table)) {
-            wire(index)?.inspect(|value| add(column, value, &mut columns));
-        }
-        let is_history = self.config.mode == Mode::Append;
-        let content = match wire(4)? {
-            None if is_history => Content::Absent,
-            jsonb => columns.with(jsonb.and_then(|it| it.get(1..)).unwrap_or_default()),
-        };
+        let (text, is_history) = (wire(3)?.unwrap_or_default(), self.config.mode == Mode::Append);
         let key = whole_key(wire(0)?.unwrap_or_default(), text);
         let shard = get::<Option<i32>>(row, 1)?.and_then(|id| scan.shards.get(&id).copied());
         let change = shard.zip(get::<Option<i64>>(row, 2)?.map(i64::cast_unsigned));
@@ -182,7 +174,18 @@ impl PostgresReadBack {
         };
         let commit = get::<Option<i64>>(row, 6)?
             .map_or(Commit::Unknown, |id| Commit::Transaction(&scan.table, id));
-        (scan.reading.take)(FoundRow { change, commit, ..FoundRow::new(collection, &key, content) })
+        let found = FoundRow::new(collection, &key, Content::Unknown);
+        scan.reading.report(FoundRow { change, commit, ..found }, || {
+            let mut columns = ColumnSum::default();
+            columns.add(Cell::Key.name(), text);
+            for (index, column) in (OWN..).zip(self.parts(&scan.table)) {
+                wire(index)?.inspect(|value| add(column, value, &mut columns));
+            }
+            Ok(match wire(4)? {
+                None if is_history => Content::Absent,
+                jsonb => columns.with(jsonb.and_then(|it| it.get(1..)).unwrap_or_default()),
+            })
+        })
     }
 }
 
