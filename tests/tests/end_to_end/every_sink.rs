@@ -46,8 +46,7 @@ impl EverySink {
             ("kafka", "kafka", format!("brokers = '{}'", self.broker.address())),
         ];
         let table = |(name, kind, more)| {
-            let delay = if kind == "jsonl" { "" } else { "delay-ms = 300" };
-            format!("[[sink]]\nname = '{name}'\nkind = '{kind}'\n{delay}\n{more}\n")
+            format!("[[sink]]\nname = '{name}'\nkind = '{kind}'\ndelay-ms = 300\n{more}\n")
         };
         sinks.map(table).concat()
     }

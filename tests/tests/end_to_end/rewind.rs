@@ -1,6 +1,6 @@
 //! `tidegate export rewind` and `tidegate trace`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -46,31 +46,45 @@ fn rewind(cluster: &Cluster, flags: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// The age of the newest change in the sink and shard that are furthest behind, other than `postgres`, in
-/// milliseconds. Under a steady load, no lag is longer. `None` if no node answers.
-fn lag_of_others(endpoints: &str) -> Option<u64> {
+/// By sink other than `postgres`, the age in milliseconds of the newest change that it has of its slowest shard.
+/// Under a steady load, no lag is longer. Empty if no node answers.
+fn lags_of_others(endpoints: &str) -> BTreeMap<String, i64> {
     let output = cli(endpoints, &["shard", "list", EXPORT], Stdio::null());
-    let (shown, now_ms) = (serde_json::from_slice::<Value>(&output.stdout).ok()?, now_ms());
-    let sinks = shown["shards"].as_array()?.iter().flat_map(|it| it["sinks"].as_array().unwrap());
-    let others = sinks.filter(|it| it["sink"] != "postgres");
-    let oldest = others.map(|it| it["delivered"]["committed_ms"].as_i64().unwrap_or(0)).min()?;
-    Some((now_ms - oldest).try_into().unwrap_or(0))
+    let (shown, now_ms) = (serde_json::from_slice::<Value>(&output.stdout), now_ms());
+    let (shown, mut lags) = (shown.unwrap_or_default(), BTreeMap::new());
+    let shards = shown["shards"].as_array().into_iter().flatten();
+    for sink in shards.flat_map(|it| it["sinks"].as_array().unwrap()) {
+        let lag = lags.entry(sink["sink"].as_str().unwrap().to_owned()).or_default();
+        *lag = (now_ms - sink["delivered"]["committed_ms"].as_i64().unwrap_or(0)).max(*lag);
+    }
+    lags.remove("postgres");
+    lags
 }
 
-/// Runs `main`, and says what [`lag_of_others`] was meanwhile.
+/// Whether all of them have a change that was committed after this time.
+fn others_have(endpoints: &str, time_ms: i64) -> bool {
+    let waited_ms = now_ms() - time_ms;
+    lags_of_others(endpoints).values().max().is_some_and(|lag| *lag < waited_ms)
+}
+
+/// Runs `main`, and says what [`lags_of_others`] were meanwhile.
 fn lags_during(endpoints: &str, main: impl Future<Output = ()>) -> String {
     let stop = AtomicBool::new(false);
     let sample = async || {
-        let mut lags = Vec::new();
+        let mut all = BTreeMap::<_, Vec<_>>::new();
         while !stop.load(Ordering::Relaxed) {
-            lags.extend(lag_of_others(endpoints));
+            for (sink, lag) in lags_of_others(endpoints) {
+                all.entry(sink).or_default().push(lag);
+            }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        lags
+        all
     };
-    let mut lags = beside(sample, main, &stop);
-    lags.sort_unstable();
-    format!("{} ms (median), {} ms at most", lags[lags.len() / 2], lags[lags.len() - 1])
+    let shown = beside(sample, main, &stop).into_iter().map(|(sink, mut lags)| {
+        lags.sort_unstable();
+        format!("{sink} {}/{}", lags[lags.len() / 2], lags[lags.len() - 1])
+    });
+    Vec::from_iter(shown).join(", ")
 }
 
 /// Of the keys that begin with `k1`, 10 to 14 were last written before the hour, and 15 to 19 within it.
@@ -80,10 +94,10 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
     query(&format!(
         "UPDATE {COLLECTION} SET document = document || '{{\"total\": 0}}' WHERE key ~ '^k[12].$'; {WATCH}"
     ));
-    let endpoints = cluster.endpoints();
-    cluster.until("the load arrives", |_| lag_of_others(&endpoints) < Some(1000)).await;
+    let (endpoints, began_ms) = (cluster.endpoints(), now_ms());
+    cluster.until("the load arrives", |_| others_have(&endpoints, began_ms + 1000)).await;
     let before = lags_during(&endpoints, tokio::time::sleep(Duration::from_secs(3)));
-    rewind(cluster, "--to 1h --sink postgres --keys k1 --changes-per-second 40 --no-wait");
+    rewind(cluster, "--to 1h --sink postgres --keys k1 --changes-per-second 25 --no-wait");
     assert_refused(
         &cluster.cli(&["export", "rewind", EXPORT, "--to", "5m"]),
         3,
@@ -91,7 +105,7 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
     );
     let changes =
         |it: &Cluster| rewind(it, "--show --no-wait")["sinks"][0]["changes"].as_u64().unwrap();
-    let during = lags_during(&endpoints, cluster.until("it is under way", |it| changes(it) >= 300));
+    let during = lags_during(&endpoints, cluster.until("it is under way", |it| changes(it) >= 150));
     let killed = lags_during(&endpoints, async {
         for _ in 0..2 {
             cluster
@@ -99,6 +113,8 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
                 .await;
             assert_eq!(rewind(cluster, "--show --no-wait")["state"], "running");
             cluster.crash(cluster.busiest(EXPORT)).await;
+            let killed_ms = now_ms();
+            cluster.until("the others go on", |_| others_have(&endpoints, killed_ms)).await;
         }
         rewind(cluster, "--show");
     });
@@ -110,7 +126,8 @@ async fn one_table_by_an_hour(cluster: &mut Cluster, sinks: &EverySink) {
         "5",
         "each was written once"
     );
-    println!("{} changes again. The slowest other sink lagged by", done["sinks"][0]["changes"]);
+    let changes = &done["sinks"][0]["changes"];
+    println!("{changes} changes again. Lag of the other sinks in ms, median/maximum:");
     println!("  before: {before}\n  during the rewind: {during}\n  through 2 kills: {killed}");
 }
 
@@ -168,7 +185,7 @@ async fn a_rewind_writes_again_through_kills_and_shows_no_older_state() {
     let clock = Clock(folder.path().join("clock"));
     let (shop, mut cluster, sinks) =
         tokio::join!(Shop::start(2000), cluster_behind(&clock, 70), EverySink::start());
-    let settings = sinks.settings(&cluster);
+    let settings = sinks.settings(&cluster).replace("delay-ms = 300", "delay-ms = 100");
     shop.export(&cluster, without_kafka(&settings));
     for (minutes, numbers) in
         [(50, Vec::from_iter(10..30)), (0, Vec::from_iter((15..30).chain(1000..2000)))]
@@ -218,7 +235,7 @@ async fn histories_get_what_they_lack_and_a_rewind_begins_at_a_window_or_is_canc
     let sink = |name: &str, more: &str| {
         format!("[[sink]]\nname = '{name}'\npath = {:?}\n{more}\n", folder(name))
     };
-    let sinks = sink("files", "kind = 'jsonl'\nrotate-bytes = 65536")
+    let sinks = sink("files", "kind = 'jsonl'\nrotate-bytes = 65536\ndelay-ms = 100")
         + &sink("history", "kind = 'delta'\nshape = 'changes'\ndelay-ms = 100")
         + &sink("tables", "kind = 'delta'\ndelay-ms = 100");
     shop.export(&cluster, &sinks);

@@ -42,8 +42,6 @@ const SYSTEM: &str = "the jsonl sink";
 /// Changes are written once they have this size, without waiting for the delay. As text they are
 /// several times as large.
 const UNIT_BYTES: u64 = 1 << 20;
-/// The longest time that changes wait.
-const DELAY: Duration = Duration::from_secs(1);
 
 /// Keys of a `[[sink]]` of kind `jsonl`. Either `path` or `stdout = true`.
 #[derive(Clone, Debug, Deserialize)]
@@ -57,6 +55,9 @@ pub struct JsonlConfig {
     /// Size in bytes after which a new file is started. Default 256 MiB.
     #[serde(default = "rotate_bytes")]
     rotate_bytes: u64,
+    /// Longest time in milliseconds that changes wait. Default 1000.
+    #[serde(default = "delay_ms")]
+    delay_ms: u64,
     /// Documents from MongoDB as its extended JSON. Default: as Tidegate's JSON.
     extended_json: Option<ExtendedJson>,
 }
@@ -71,6 +72,7 @@ impl JsonlConfig {
             None if !self.stdout => Err(refuse("set `path`, or `stdout = true`")),
             Some(path) if !path.starts_with('/') => Err(refuse("path must be absolute")),
             _ if self.rotate_bytes < 1 << 10 => Err(refuse("rotate-bytes must be 1024 or more")),
+            _ if self.delay_ms > 3_600_000 => Err(refuse("delay-ms must be from 0 to 3600000")),
             _ => Ok(()),
         }
     }
@@ -98,7 +100,8 @@ impl SinkSettings for JsonlConfig {
                 (Target::Files(Arc::new(Mutex::new(files))), committed)
             }
         };
-        let sink = JsonlSink { shard: shard.clone(), target, extended: self.extended_json };
+        let delay = Duration::from_millis(self.delay_ms);
+        let sink = JsonlSink { shard: shard.clone(), target, delay, extended: self.extended_json };
         Ok(Opened { sink: Box::new(sink), committed })
     }
 
@@ -173,12 +176,13 @@ enum Target {
 struct JsonlSink {
     shard: SinkShard,
     target: Target,
+    delay: Duration,
     extended: Option<ExtendedJson>,
 }
 
 impl Sink for JsonlSink {
     fn limits(&self) -> Limits {
-        Limits { bytes: UNIT_BYTES, delay: DELAY, ..Limits::default() }
+        Limits { bytes: UNIT_BYTES, delay: self.delay, ..Limits::default() }
     }
 
     fn unit(&self) -> Box<dyn Unit> {
@@ -253,6 +257,10 @@ fn to_stdout(lines: &[u8]) -> Result<()> {
     written.map_err(|error| {
         Error::new(ErrorKind::Unavailable, "write to standard output").because(error)
     })
+}
+
+fn delay_ms() -> u64 {
+    1000
 }
 
 fn rotate_bytes() -> u64 {

@@ -132,3 +132,14 @@ async fn a_truncated_file_is_detected() {
     let Err(error) = folder.trial(&shard(1)).await else { panic!("opened on a short file") };
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
 }
+
+#[tokio::test]
+async fn the_delay_is_a_second_unless_it_is_set() {
+    let folder = Folder::new();
+    let with = |delay_ms| JsonlConfig { delay_ms, ..folder.config() };
+    for (config, delay_ms) in [(folder.config(), 1000), (with(50), 50)] {
+        let opened = config.open(&shard(1)).await.unwrap();
+        assert_eq!(opened.sink.limits().delay, Duration::from_millis(delay_ms));
+    }
+    assert!(with(3_600_001).validate().unwrap_err().to_string().contains("delay-ms"));
+}
