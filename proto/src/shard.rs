@@ -68,7 +68,7 @@ impl Shard {
     /// not have yet, times the average size of a change.
     #[must_use]
     pub fn held_back(&self, sink: &str) -> u64 {
-        self.bytes_after(self.delivered.get(sink).map_or(0, |at| at.sequence))
+        self.bytes_after(self.last_delivered(sink))
     }
 
     /// Whether rows of the snapshot requested last are still to come.
@@ -104,7 +104,7 @@ impl Shard {
         let joined = self.joined.get(sink);
         let unfilled = joined.filter(|it| it.lacks || (it.round != 0 && it.until == 0));
         let had = unfilled.map_or(0, |it| it.had);
-        let delivered = self.delivered.get(sink).map_or(0, |at| at.sequence);
+        let delivered = self.last_delivered(sink);
         if had == 0 && self.set_aside.contains_key(sink) { delivered } else { had }
     }
 }

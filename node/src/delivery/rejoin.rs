@@ -25,7 +25,7 @@ pub(crate) struct Rejoin<'a> {
 impl Rejoin<'_> {
     /// Whether the sink has less than is recorded as delivered.
     pub(crate) fn has_less(&self) -> bool {
-        let recorded = self.shard.delivered.get(self.sink).map_or(0, |at| at.sequence);
+        let recorded = self.shard.last_delivered(self.sink);
         last_of(self.shard, self.sink, self.committed) < Sequence(recorded)
     }
 
@@ -61,8 +61,7 @@ impl Rejoin<'_> {
     /// works.
     pub(crate) async fn clear_failure(&self) -> Result<()> {
         let (shard, sink) = (self.shard, self.sink);
-        let at = |at: Option<&Checkpoint>| at.map_or(0, |at| at.sequence);
-        let behind = at(shard.delivered.get(sink)) < at(shard.captured.as_ref());
+        let behind = shard.last_delivered(sink) < shard.last_captured();
         if behind || !shard.sink_failures.contains_key(sink) {
             return Ok(());
         }
@@ -106,7 +105,7 @@ impl Rejoin<'_> {
 /// to report until its next one.
 fn last_of(shard: &Shard, sink: &str, committed: Option<&Committed>) -> Sequence {
     let said = committed.map_or(Sequence(0), |committed| committed.sequence);
-    let recorded = shard.delivered.get(sink).map_or(0, |at| at.sequence);
+    let recorded = shard.last_delivered(sink);
     let waits = shard.joined.get(sink).is_some_and(|joined| recorded <= joined.after);
     if waits { said.max(Sequence(recorded)) } else { said }
 }

@@ -153,7 +153,7 @@ fn parents_delivered(state: &State, shard: &Shard, sink: &str) -> bool {
         let export = shard.id.unwrap_or_default().export_id;
         let named = |it: &&Shard| it.spec.as_ref().is_some_and(|spec| spec.name == *parent);
         state.shards_of(export).find(named).is_none_or(|parent| {
-            let delivered = parent.delivered.get(sink).map_or(0, |at| at.sequence);
+            let delivered = parent.last_delivered(sink);
             parent.captured.as_ref().is_none_or(|at| delivered >= at.sequence)
                 && state.letters_of(parent.id.unwrap_or_default()).all(|it| it.sink != sink)
         })

@@ -149,7 +149,7 @@ impl World {
             if has != all {
                 return Some(format!("shard {id}, sink {name}: has {has:?} of {all:?}"));
             }
-            let delivered = shard.delivered.get(&name).map_or(0, |at| at.sequence);
+            let delivered = shard.last_delivered(&name);
             let last = self.nodes[owner].disk.logs.get(&id)?.log_state.head().last().0;
             let captured = shard.last_captured();
             if delivered != last || captured != last {

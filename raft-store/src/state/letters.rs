@@ -45,7 +45,7 @@ impl State {
             return Err(not_found(format!("shard {id} has no writer for sink {sink:?}")));
         }
         // What the sink has already was reported by a writer that has ended since.
-        let delivered = shard.delivered.get(sink).map_or(0, |at| at.sequence);
+        let delivered = shard.last_delivered(sink);
         let parked = command.parked.iter().filter(|letter| letter.tried > delivered);
         let known = self.letters_of(id).filter(|letter| letter.sink == *sink);
         let known: HashMap<_, _> = known.map(|letter| (letter.sequence, letter.number)).collect();

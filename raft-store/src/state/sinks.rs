@@ -218,7 +218,7 @@ pub(super) fn retry_filling(shard: &mut Shard) {
 /// A sink has advanced; true if it now has everything it lacked.
 pub(super) fn complete_sink(shard: &mut Shard, sink: Option<&str>) -> bool {
     let Some(sink) = sink else { return false };
-    let there = shard.delivered.get(sink).map_or(0, |at| at.sequence);
+    let there = shard.last_delivered(sink);
     let joined = shard.joined.get_mut(sink).filter(|it| it.until != 0 && it.until <= there);
     joined.map(set_complete).is_some()
 }

@@ -98,7 +98,7 @@ impl State {
         if let Some(range) = range.filter(|range| !range.left_out.is_empty()) {
             return Standing::LeftOut(range.left_out.clone());
         }
-        let has = shard.delivered.get(sink).map_or(0, |at| at.sequence);
+        let has = shard.last_delivered(sink);
         let next = self.after_losses(id, has);
         let joined = shard.joined.get(sink);
         let is_there = has == upto || (next == upto && !self.is_lost(id, window));

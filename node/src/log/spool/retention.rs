@@ -44,7 +44,7 @@ impl Keep {
 #[must_use]
 pub fn not_needed(shard: &Shard, export: &Export) -> Sequence {
     let captured = shard.last_captured();
-    let delivered = |sink: &SinkRef| shard.delivered.get(&sink.name).map_or(0, |at| at.sequence);
+    let delivered = |sink: &SinkRef| shard.last_delivered(&sink.name);
     let kept_for = export.sinks.iter().filter(|sink| !shard.set_aside.contains_key(&sink.name));
     let least = kept_for.map(delivered).min();
     Sequence(least.unwrap_or(captured).min(captured))

@@ -74,14 +74,17 @@ impl<'a> Topics<'a> {
 
     /// Also if the user may not read that.
     pub(super) fn is_compacted(&self, name: &str) -> Result<bool> {
-        let policy = self.property(&Admin::new(self.config, &[])?, name, "cleanup.policy")?;
-        Ok(policy.is_none_or(|it| it.contains("compact")))
+        self.may_have_policy(name, "compact")
     }
 
     /// Whether it drops old records whatever their keys; also if the user may not read that.
     pub(super) fn expires(&self, name: &str) -> Result<bool> {
-        let policy = self.property(&Admin::new(self.config, &[])?, name, "cleanup.policy")?;
-        Ok(policy.is_none_or(|it| it.contains("delete")))
+        self.may_have_policy(name, "delete")
+    }
+
+    fn may_have_policy(&self, name: &str, policy: &str) -> Result<bool> {
+        let all = self.property(&Admin::new(self.config, &[])?, name, "cleanup.policy")?;
+        Ok(all.is_none_or(|it| it.contains(policy)))
     }
 
     /// Whether the broker with this id knows the setting `name`, and the user may see that.
