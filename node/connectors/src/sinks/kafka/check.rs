@@ -44,7 +44,7 @@ fn transactions(config: &KafkaConfig) -> Result<String> {
     let id = format!("{}check", config.transactional_id_prefix);
     let producer = Producer::new(config, Some(&id))?;
     producer.metadata(ANY_TOPIC)?;
-    producer.fence()?;
+    producer.fence(ANY_TOPIC)?;
     Ok("available; consumers need isolation.level=read_committed".to_owned())
 }
 

@@ -94,7 +94,7 @@ impl Owner {
         Topics::new(&self.config, &self.producer).prepare_for_checkpoints(topic)?;
         let mut reader = self.read()?;
         self.inherited(&reader)?;
-        self.producer.fence()?;
+        self.producer.fence(topic)?;
         reader.read_upto(self.producer.write([], record(topic, BARRIER, EMPTY))?)?;
         let first = || Checkpoint::new(&self.shard, &Extent::default());
         let mut checkpoint = self.inherited(&reader)?.unwrap_or_else(first);

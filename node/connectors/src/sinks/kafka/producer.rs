@@ -1,6 +1,7 @@
 //! Writes records, in transactions or without, and waits until the brokers have them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -21,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_micros(500);
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 /// Without an abort, consumers wait until the next owner opens the sink.
 const ABORT_WAIT: Duration = Duration::from_secs(2);
+/// See [`Producer::nudge`].
+const NUDGE_INTERVAL: Duration = Duration::from_millis(20);
+const NUDGES_MAX: u32 = 25;
 
 /// Must not write again after an error.
 pub(super) struct Producer {
@@ -72,12 +76,20 @@ impl Producer {
     }
 
     /// Ends the open transaction of earlier producers with this id, and has all their later requests
-    /// refused.
-    pub(super) fn fence(&self) -> Result<()> {
+    /// refused. `topic` is any that the user may ask about.
+    pub(super) fn fence(&self, topic: &str) -> Result<()> {
         if !self.is_transactional {
             return Ok(());
         }
-        self.client.init_transactions(self.connect_timeout).map_err(|error| {
+        let (waiting, ended) = mpsc::sync_channel(0);
+        let started = std::thread::scope(|scope| {
+            // Without that thread, it only takes longer.
+            let nudger = std::thread::Builder::new().name("kafka-nudge".into());
+            drop(nudger.spawn_scoped(scope, move || self.nudge(topic, &ended)));
+            let _waiting = waiting;
+            self.client.init_transactions(self.connect_timeout)
+        });
+        started.map_err(|error| {
             let error = explain("start transactions", &error);
             if error.kind() == ErrorKind::Config {
                 return error;
@@ -92,6 +104,17 @@ impl Producer {
         // Connections that have failed so far, to a broker that is down, carried no transaction.
         self.events().disconnected.store(false, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Brokers refuse a new producer while they abort the last one's transaction. The library asks again
+    /// after half a second, or as soon as it gets any metadata. Ends when the sender of `ended` is dropped.
+    fn nudge(&self, topic: &str, ended: &mpsc::Receiver<()>) {
+        for _ in 0..NUDGES_MAX {
+            if ended.recv_timeout(NUDGE_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
+                return;
+            }
+            drop(self.client.client().fetch_metadata(Some(topic), NUDGE_INTERVAL));
+        }
     }
 
     /// Writes `records`, and when all are acknowledged, `last`; in one transaction, if there are

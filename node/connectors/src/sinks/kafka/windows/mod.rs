@@ -76,7 +76,7 @@ impl KafkaPublisher {
         for topic in [&topic, &names::windows_topic(config, &of.export)] {
             Topics::new(config, &producer).prepare_for_checkpoints(topic)?;
         }
-        producer.fence()?;
+        producer.fence(&topic)?;
         let mut checkpoints = Reader::all(config, &topic)?;
         checkpoints.read_upto(producer.write([], record(&topic, BARRIER, EMPTY))?)?;
         let last =
