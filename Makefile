@@ -17,6 +17,10 @@ ROUNDS ?= 7
 # the writes of `make reconcile`, `restore` and `rewind`, and KEYS the size of `make bench ROWS=VERIFY`.
 RATE ?=
 KEYS ?=
+# The sinks of `make reconcile`: all 7, or 4 (files, a Delta table, a PostgreSQL table and a topic).
+SINKS ?= 7
+# The build of `make reconcile` and `rewind`; figures mean something only with `release`.
+PROFILE ?= dev
 # Random seed, duration and kinds (F5,F9) of `make faults`; empty for the defaults. With a commit in
 # FROM, the nodes run that version, F26 upgrades them to this one and back, and half way they stay at
 # this one and are encrypted.
@@ -94,17 +98,17 @@ members: deps ## Kill one of three members of a subscription every 20 s, and che
 	cargo build --workspace --bins
 	MINUTES=$(or $(MINUTES),5) cargo test --workspace --test end_to_end -- --nocapture subscriptions::members
 
-reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=10000 RATE=1000
-	cargo build --workspace --bins
-	ROWS=$(or $(ROWS),10000) RATE=$(or $(RATE),1000) cargo test --workspace --test end_to_end -- --nocapture verify::damage
+reconcile: deps ## Damage every sink under load, then verify and repair it; ROWS=10000 RATE=1000 SINKS=7
+	cargo build --profile $(PROFILE) --workspace --bins
+	ROWS=$(ROWS) RATE=$(RATE) SINKS=$(SINKS) cargo test --profile $(PROFILE) --workspace --test end_to_end -- --nocapture verify::damage
 
 restore: deps ## Lose all nodes' disks under load, restore a backup, and check every change; RATE=500
 	cargo build --workspace --bins
 	RATE=$(RATE) cargo test --workspace --test end_to_end -- --nocapture restore::all
 
 rewind: deps ## Rewind a table by an hour through kills, then all other sinks; RATE=200
-	cargo build --workspace --bins
-	RATE=$(RATE) cargo test --workspace --test end_to_end -- --nocapture rewind::
+	cargo build --profile $(PROFILE) --workspace --bins
+	RATE=$(RATE) cargo test --profile $(PROFILE) --workspace --test end_to_end -- --nocapture rewind::
 
 erasure: deps ## Erase a person, then search every file of nodes and sinks
 	cargo build --workspace --bins

@@ -10,7 +10,7 @@ use tidegate_tests::documents::Documents;
 use tidegate_tests::postgres::Postgres;
 
 use crate::every_sink::{
-    COLLECTION, EXPORT, EverySink, HISTORIES, History, STATES, TOPIC, jsonl, last, settle,
+    ALL, COLLECTION, EXPORT, EverySink, HISTORIES, History, STATES, TOPIC, jsonl, last, settle,
 };
 use crate::stage::{assert_refused, run_ok};
 
@@ -113,7 +113,7 @@ fn rules(on_break: &str, each: &str) -> String {
 /// Of each kind of poison, one key ends with it, and another has two good changes after it.
 fn assert_parked(shop: &Shop, sinks: &EverySink, cluster: &Cluster) {
     let all = exported(cluster);
-    for sink in HISTORIES.into_iter().chain(STATES) {
+    for sink in ALL {
         let (mut expected, mut parked) = (shop.written.clone(), BTreeSet::new());
         for (poison, _) in POISONS.iter().filter(|(_, of)| of.is_empty() || of.contains(&sink)) {
             let keys = [format!("{poison}-last"), format!("{poison}-first")];
@@ -283,7 +283,7 @@ async fn a_window_names_what_it_lacks() {
     shop.write(["b"], "refused").await;
     shop.write_others(1).await;
     let entry = cut(&shop, 0).await;
-    for sink in HISTORIES.into_iter().chain(STATES) {
+    for sink in ALL {
         let parked = 1 + u8::from(["postgres", "log"].contains(&sink));
         assert_eq!(entry["sinks"][sink]["parked"], parked, "{sink}: {entry}");
     }
@@ -300,7 +300,7 @@ async fn a_window_names_what_it_lacks() {
     cluster.apply(&spec(&shop, "0"));
     run_ok(&cluster, &["dlq", "replay", EXPORT, "--no-wait"]);
     let entry = cut(&shop, 9).await;
-    for sink in HISTORIES.into_iter().chain(STATES) {
+    for sink in ALL {
         assert_eq!(entry["sinks"][sink]["parked"], 0, "{sink}: {entry}");
         assert!(sinks.rows(&cluster, sink).keys().eq(shop.written.keys()), "{sink}");
     }

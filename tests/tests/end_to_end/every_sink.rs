@@ -13,6 +13,8 @@ use tidegate_tests::{delta, lake};
 pub(crate) const EXPORT: &str = "shop";
 pub(crate) const COLLECTION: &str = "orders";
 pub(crate) const TOPIC: &str = "shop.orders";
+pub(crate) const ALL: [&str; 7] =
+    ["lake", "files", "history", "log", "kafka", "tables", "postgres"];
 pub(crate) const HISTORIES: [&str; 5] = ["lake", "files", "history", "log", "kafka"];
 pub(crate) const STATES: [&str; 2] = ["tables", "postgres"];
 
@@ -34,6 +36,11 @@ impl EverySink {
     }
 
     pub(crate) fn settings(&self, cluster: &Cluster) -> String {
+        self.settings_of(cluster, &ALL, 300)
+    }
+
+    /// Of only these sinks.
+    pub(crate) fn settings_of(&self, cluster: &Cluster, names: &[&str], delay_ms: u64) -> String {
         let folder = |name: &str| format!("path = {:?}", cluster.folder().join(name));
         let database = format!("url = '{}'\ntls = false\ndetails = true", self.database.url());
         let sinks = [
@@ -46,9 +53,9 @@ impl EverySink {
             ("kafka", "kafka", format!("brokers = '{}'", self.broker.address())),
         ];
         let table = |(name, kind, more)| {
-            format!("[[sink]]\nname = '{name}'\nkind = '{kind}'\ndelay-ms = 300\n{more}\n")
+            format!("[[sink]]\nname = '{name}'\nkind = '{kind}'\ndelay-ms = {delay_ms}\n{more}\n")
         };
-        sinks.map(table).concat()
+        sinks.into_iter().filter(|it| names.contains(&it.0)).map(table).collect()
     }
 
     /// Of one of [`HISTORIES`].

@@ -10,9 +10,7 @@ use tidegate_tests::cluster::{Cluster, machine_lock};
 use tidegate_tests::mongodb_server::{Mongodb, NEWEST};
 use tidegate_tests::redis_server::RedisServer;
 
-use crate::every_sink::{
-    COLLECTION, EXPORT, EverySink, HISTORIES, STATES, TOPIC, jsonl, last, settle,
-};
+use crate::every_sink::{ALL, COLLECTION, EXPORT, EverySink, TOPIC, jsonl, last, settle};
 use crate::followed::changes;
 use crate::search::search;
 use crate::stage::run_ok;
@@ -189,7 +187,7 @@ async fn a_hidden_value_is_in_no_file_log_or_answer() {
         .into_iter()
         .filter(|it| it["update"]["updatedFields"]["customer.email"] == "***");
     assert_eq!(updates.filter(|it| it["before"]["customer"]["email"] == "***").count(), 2);
-    for sink in HISTORIES.into_iter().chain(STATES) {
+    for sink in ALL {
         assert_eq!(sinks.rows(&cluster, sink).len(), 100 + 2 - 2 - 2, "{sink}");
     }
     // `transform try` is there to show what is dropped.

@@ -12,7 +12,7 @@ use tidegate_tests::cluster::{Cluster, binaries, cli, cluster_lock, machine_lock
 use tidegate_tests::setup::Setup;
 
 use crate::every_sink::{
-    COLLECTION, EXPORT, EverySink, STATES, TOPIC, delta_history, jsonl, last, of_lines, settle,
+    ALL, COLLECTION, EXPORT, EverySink, STATES, TOPIC, delta_history, jsonl, last, of_lines, settle,
 };
 use crate::shop::{Shop, assert_history, setting};
 use crate::stage::{assert_refused, run_ok};
@@ -185,7 +185,7 @@ async fn a_rewind_writes_again_through_kills_and_shows_no_older_state() {
     let clock = Clock(folder.path().join("clock"));
     let (shop, mut cluster, sinks) =
         tokio::join!(Shop::start(2000), cluster_behind(&clock, 70), EverySink::start());
-    let settings = sinks.settings(&cluster).replace("delay-ms = 300", "delay-ms = 100");
+    let settings = sinks.settings_of(&cluster, &ALL, 100);
     shop.export(&cluster, without_kafka(&settings));
     for (minutes, numbers) in
         [(50, Vec::from_iter(10..30)), (0, Vec::from_iter((15..30).chain(1000..2000)))]

@@ -10,7 +10,7 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tidegate_tests::cluster::Cluster;
 use tidegate_tests::documents::Documents;
-use tokio::time::interval;
+use tokio::time::{Instant, interval};
 
 use crate::every_sink::{COLLECTION, EXPORT, History};
 use crate::verify::assert_equal;
@@ -19,6 +19,7 @@ use crate::windows::beside;
 /// Keys below this are never written by the load.
 pub(crate) const RESTING: u64 = 100;
 const TICKS_A_SECOND: u32 = 20;
+const BATCH_MAX: u64 = 1000;
 
 pub(crate) struct Shop {
     pub(crate) store: Documents,
@@ -104,16 +105,22 @@ impl Shop {
     async fn load(&self, rate: u64, stop: &AtomicBool) {
         let (mut random, mut ticks) =
             (StdRng::seed_from_u64(28), interval(Duration::from_secs(1) / TICKS_A_SECOND));
+        let (began, mut sent) = (Instant::now(), 0);
         while !stop.load(Ordering::Relaxed) {
             ticks.tick().await;
-            let numbers = (0..rate / u64::from(TICKS_A_SECOND)).map(|at| match at % 10 {
+            // Larger batches make up for slow answers.
+            let due = rate * u64::try_from(began.elapsed().as_millis()).unwrap() / 1000;
+            let numbers = (0..due.saturating_sub(sent).min(BATCH_MAX)).map(|at| match at % 10 {
                 0 => random.random_range(RESTING..RESTING + 50),
                 _ => random.random_range(RESTING..self.rows + self.rows / 10),
             });
             let numbers = Vec::from_iter(numbers.collect::<BTreeSet<_>>());
+            sent += numbers.len() as u64;
             let (deletes, puts): (Vec<_>, Vec<_>) =
                 numbers.into_iter().partition(|_| random.random_ratio(1, 10));
-            self.write(puts).await;
+            if !puts.is_empty() {
+                self.write(puts).await;
+            }
             self.store.delete(COLLECTION, deletes.iter().map(|it| row(*it, 0).0)).await.unwrap();
             self.written.fetch_add(deletes.len() as u64, Ordering::Relaxed);
             self.changes.lock().unwrap().extend(deletes.into_iter().map(|it| (it, None)));
