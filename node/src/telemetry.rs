@@ -9,6 +9,7 @@
 mod feeds;
 mod verified;
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -206,9 +207,13 @@ fn describe_cluster() {
 
 /// Counts the changes of a batch by their novelty, where it is known.
 pub fn told(export: &str, changes: &[Told]) {
+    let mut counts = BTreeMap::new();
     for novelty in changes.iter().filter_map(Told::word) {
+        *counts.entry(novelty).or_insert(0) += 1;
+    }
+    for (novelty, count) in counts {
         counter!(CHANGES_BY_NOVELTY, "export" => export.to_owned(), "novelty" => novelty)
-            .increment(1);
+            .increment(count);
     }
 }
 

@@ -4,6 +4,7 @@ mod ahead;
 mod anchor;
 mod begin;
 mod ended;
+mod reports;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tidegate_connectors::memory::Account;
 use tidegate_connectors::schema::Schemas;
 use tidegate_connectors::sources::{ChangeStream, Loss, Read, Rows};
 use tidegate_proto::v1::{GapKind, ShardId, ShardSpec};
-use tidegate_proto::{BatchBuilder, Epoch, Sequence};
+use tidegate_proto::{BatchBuilder, Epoch};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,13 +24,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::ahead::Goal;
 use self::anchor::anchor;
 use self::begin::begin;
+use self::reports::Reports;
 use crate::capture::cuts::{Cuts, READ_WAIT_MAX};
 use crate::capture::errands::Errands;
 use crate::capture::gaps::losses::Losses;
 use crate::capture::gaps::mark::mark;
 use crate::capture::gaps::position;
 use crate::capture::letters::{LETTERS_WAIT_MAX, Letters};
-use crate::capture::merge::{Merge, Pending};
+use crate::capture::merge::Merge;
 use crate::capture::pace::Pace;
 use crate::capture::restart::restart;
 use crate::capture::snapshot::chunks::{ChunkLimits, Chunks};
@@ -38,7 +40,6 @@ use crate::capture::snapshot::rounds;
 use crate::capture::transforms::Transforming;
 use crate::clock;
 use crate::copies::in_sync;
-use crate::log::checkpoint::Reporter;
 use crate::log::spool::room::room;
 use crate::log::spool::{MarkWatch, ShardLog};
 use crate::roles::Context;
@@ -111,8 +112,8 @@ pub(crate) async fn run(
         losses: Losses::new(control, Arc::clone(&log), epoch, &job),
         context,
         memory,
+        reports: Reports { log: Arc::clone(&log), pending: merge.pending().clone(), reporter },
         log,
-        reporter,
         epoch,
         merge,
         schemas: Arc::clone(&job.schemas),
@@ -128,23 +129,12 @@ pub(crate) async fn run(
     }
 }
 
-/// Reports batches as captured once they are safe.
-async fn report(log: Arc<ShardLog>, pending: Pending, reporter: Reporter) {
-    let mut safe = log.safe();
-    loop {
-        pending.report_safe(safe.see(), |upto, added| reporter.captured(upto, added));
-        if safe.moved().await.is_err() {
-            return;
-        }
-    }
-}
-
 struct Reader {
     context: Context,
     /// For the stream's changes.
     memory: Account,
     log: Arc<ShardLog>,
-    reporter: Reporter,
+    reports: Reports,
     epoch: Epoch,
     merge: Merge,
     schemas: Arc<Schemas>,
@@ -169,8 +159,7 @@ struct Reader {
 impl Reader {
     /// Starts the tasks that run beside the capture. They end when the result is dropped.
     fn start_helpers(&self) -> [OwnedTask<()>; 2] {
-        let (log, pending) = (Arc::clone(&self.log), self.merge.pending().clone());
-        let reports = OwnedTask::spawn(report(log, pending, self.reporter.clone()));
+        let reports = OwnedTask::spawn(self.reports.clone().run());
         let (control, log) = (self.context.control.clone(), Arc::clone(&self.log));
         let copies = OwnedTask::spawn(in_sync::keep(control, log, self.epoch));
         [reports, copies]
@@ -260,10 +249,10 @@ impl Reader {
             // Otherwise a source at full speed would keep its thread from all other tasks.
             tokio::task::yield_now().await;
             // An idle step appends nothing: it is safe if everything before it is.
-            self.report(safe.see());
+            self.reports.rest(safe.see());
             while self.merge.pending().len() > UNSAFE_MAX && !*stop.borrow() {
                 tokio::select! {
-                    _ = safe.moved() => self.report(safe.see()),
+                    _ = safe.moved() => self.reports.rest(safe.see()),
                     _ = stop.changed() => {}
                 }
             }
@@ -313,7 +302,7 @@ impl Reader {
         tokio::select! {
             biased;
             _ = over => {}
-            _ = rest => self.report(last),
+            _ = rest => self.reports.rest(last),
             () = tokio::time::sleep(FINISH_WAIT) => {
                 tracing::warn!("the copies are slow; the next owner reads again what they lack");
             }
@@ -382,11 +371,5 @@ impl Reader {
             }
         }
         Ok(false)
-    }
-
-    fn report(&self, safe: Sequence) {
-        let reporter = &self.reporter;
-        self.merge.pending().report_safe(safe, |upto, added| reporter.captured(upto, added));
-        reporter.rests(self.merge.last(), self.merge.pending().len());
     }
 }

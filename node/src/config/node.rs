@@ -105,7 +105,8 @@ pub struct ClusterConfig {
     /// times this stands for election if a majority has not either; at once if the
     /// leader's process is gone. Default 800 ms.
     pub election_ms: u64,
-    /// How often checkpoints are gathered into one log entry. Default 20 ms.
+    /// How often checkpoints are gathered into one log entry; sooner if a feed waits for one.
+    /// Default 20 ms.
     pub tick_ms: u64,
     /// If all copies in sync of a shard are on nodes that are down, the shard waits this
     /// long for them; then it is read again from its source on another node. Default

@@ -9,6 +9,7 @@ use tidegate_connectors::error::ErrorKind;
 use tidegate_proto::v1::{InSync, NodeState, SetInSync, ShardId, command};
 use tidegate_proto::{Epoch, NodeId, Sequence};
 use tidegate_raft_store::State;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::Delayed;
@@ -19,7 +20,7 @@ mod delays;
 
 /// How often the owner checks its copies while something is under way.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
-/// How often while nothing is: the cluster may have decided something since.
+/// While nothing is, it checks after decisions of the cluster, at most this often.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The same for a shard that has ended, as there may be thousands. The owner still notices at once
 /// when a copy connects or disconnects.
@@ -134,6 +135,10 @@ impl Keeper {
     pub(crate) fn round(&mut self, view: &CopiesView) -> Round {
         self.delays.note(view);
         let recent = self.past.note(view.now, view.needed);
+        if view.copies.is_empty() {
+            // Appends do not lead to checks then, so the next may be far away.
+            self.past = Delayed::new(NEAR);
+        }
         let Decision { join, leave, in_sync } = decide(view, &self.delays, recent);
         let record = (in_sync != view.in_sync).then_some(in_sync);
         Round { join, leave, record }
@@ -185,7 +190,9 @@ impl RecordedCopies {
 pub(crate) async fn keep(control: Control, log: Arc<ShardLog>, epoch: Epoch) {
     let (started, me, id) = (Instant::now(), control.node(), log.shard());
     let mut keeper = Keeper::new(control.times().lag());
+    let mut topology = control.topology();
     loop {
+        topology.mark_unchanged();
         let Some(known) = control.read(|state| RecordedCopies::of(state, id, epoch, me)) else {
             return;
         };
@@ -200,8 +207,7 @@ pub(crate) async fn keep(control: Control, log: Arc<ShardLog>, epoch: Epoch) {
         }
         let Some(in_sync) = round.record else {
             if view.is_idle() {
-                // Ends early when something is appended, or a copy connects or disconnects.
-                drop(tokio::time::timeout(idle_interval(&log), log.stirred()).await);
+                rest(&log, &mut topology).await;
             }
             tokio::time::sleep(INTERVAL).await;
             continue;
@@ -210,7 +216,7 @@ pub(crate) async fn keep(control: Control, log: Arc<ShardLog>, epoch: Epoch) {
         let copies = known.in_runs(&in_sync, me, &view.seen);
         let command = SetInSync { shard: Some(id), epoch: epoch.0, copies };
         log.propose_copies(&in_sync);
-        if let Err(error) = control.insist(command::Kind::SetInSync(command)).await {
+        if let Err(error) = Box::pin(control.insist(command::Kind::SetInSync(command))).await {
             tracing::debug!(error = %error, shard = %id, "could not record copies; trying again");
             if matches!(error.kind(), ErrorKind::Config | ErrorKind::Fenced) {
                 log.copies_refused(&in_sync);
@@ -220,8 +226,17 @@ pub(crate) async fn keep(control: Control, log: Arc<ShardLog>, epoch: Epoch) {
     }
 }
 
-fn idle_interval(log: &ShardLog) -> Duration {
-    if log.tail().progress.ended { ENDED_INTERVAL } else { IDLE_INTERVAL }
+/// Waits until something happens to the copies, or the cluster has decided something.
+async fn rest(log: &ShardLog, topology: &mut watch::Receiver<u64>) {
+    let interval = if log.tail().progress.ended { ENDED_INTERVAL } else { IDLE_INTERVAL };
+    let decided = async {
+        tokio::time::sleep(interval).await;
+        topology.changed().await
+    };
+    tokio::select! {
+        _ = decided => {}
+        () = log.stirred() => {}
+    }
 }
 
 fn observe(known: &RecordedCopies, log: &ShardLog, started: Instant) -> CopiesView {

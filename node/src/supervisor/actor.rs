@@ -112,8 +112,9 @@ impl Work {
             (self.context.clone(), self.role.clone(), self.assignment);
         let span = tracing::info_span!("shard", role = %role, epoch = %assignment.epoch);
         let threads = context.work.clone();
-        let work = perform(context, role, assignment, self.stop.subscribe());
+        let stop = self.stop.subscribe();
         let work = async move {
+            let work = perform(context, role, assignment, stop);
             let panicked = |_| Err(Error::new(ErrorKind::Unavailable, "the task panicked"));
             let outcome = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(panicked);
             // The actor may be gone already.
@@ -244,9 +245,11 @@ async fn perform(
         },
         Role::Writer(..) => None,
     };
-    match role {
-        Role::Reader(shard) => reader::run(context, shard, assignment, stop).await,
-        Role::Copy(shard) => follow::run(context, shard, assignment, stop).await,
-        Role::Writer(shard, sink) => writer::run(context, shard, sink, assignment, stop).await,
-    }
+    // Boxed, so that a role takes its own memory and not that of the largest.
+    let work = match role {
+        Role::Reader(shard) => reader::run(context, shard, assignment, stop).boxed(),
+        Role::Copy(shard) => follow::run(context, shard, assignment, stop).boxed(),
+        Role::Writer(shard, sink) => writer::run(context, shard, sink, assignment, stop).boxed(),
+    };
+    work.await
 }

@@ -6,11 +6,12 @@
 mod actor; // one role and its task
 mod discover; // the shards of new exports
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use ractor::{
-    Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent, async_trait,
+    Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent,
+    async_trait,
 };
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::kit::OwnedTask;
@@ -44,7 +45,10 @@ pub struct Running {
     context: Context,
     roles: BTreeMap<Role, Assignment>,
     actors: BTreeMap<Role, ActorRef<actor::Message>>,
+    by_actor: HashMap<ActorId, Role>,
     draining: BTreeSet<Role>,
+    /// The index of the state for which all steps were taken; `None` if a role has ended since.
+    settled: Option<u64>,
     /// The node shuts down: nothing more is started.
     closing: bool,
     drained: Option<RpcReplyPort<()>>,
@@ -99,7 +103,9 @@ impl Actor for Supervisor {
             context,
             roles: BTreeMap::new(),
             actors: BTreeMap::new(),
+            by_actor: HashMap::new(),
             draining: BTreeSet::new(),
+            settled: None,
             closing: false,
             drained: None,
             watcher,
@@ -148,7 +154,10 @@ impl Running {
             return;
         }
         let (node, run) = (control.node(), control.run());
-        let has_lease = control.lease().held();
+        let (has_lease, applied) = (control.lease().held(), control.applied());
+        if has_lease && self.settled == Some(applied) {
+            return;
+        }
         let act = control.read(|state| act(state, node, run, has_lease, &self.roles));
         let steps = match act {
             Act::Wait => return,
@@ -158,6 +167,7 @@ impl Running {
             }
             Act::Steps(steps) => steps,
         };
+        self.settled = Some(applied);
         for step in steps {
             match step {
                 Step::Stop(role) => self.drain_role(&role),
@@ -179,8 +189,8 @@ impl Running {
     }
 
     fn on_ended(&mut self, who: &ActorCell) {
-        let role = self.actors.iter().find(|(_, actor)| actor.get_id() == who.get_id());
-        if let Some(role) = role.map(|(role, _)| role.clone()) {
+        self.settled = None;
+        if let Some(role) = self.by_actor.remove(&who.get_id()) {
             self.actors.remove(&role);
             self.roles.remove(&role);
             self.draining.remove(&role);
@@ -196,10 +206,14 @@ impl Running {
         let arguments = RoleArguments { context, role: role.clone(), assignment };
         match Actor::spawn_linked(Some(name), RoleActor, arguments, me.get_cell()).await {
             Ok((actor, _)) => {
+                self.by_actor.insert(actor.get_id(), role.clone());
                 self.actors.insert(role.clone(), actor);
                 self.roles.insert(role, assignment);
             }
-            Err(error) => tracing::error!(%role, error = %error, "could not start an actor"),
+            Err(error) => {
+                tracing::error!(%role, error = %error, "could not start an actor");
+                self.settled = None;
+            }
         }
     }
 
@@ -234,13 +248,14 @@ impl Running {
     }
 
     /// Deletes logs that this node no longer keeps.
-    fn delete_stale_logs(&self) {
+    fn delete_stale_logs(&mut self) {
         let (control, spool) = (&self.context.control, &self.context.spool);
         for shard in spool.held() {
             let stale = control.read(|state| is_stale(state, shard, control.node()));
             let removed = if stale { spool.remove(shard) } else { Ok(()) };
             if let Err(error) = removed {
                 tracing::warn!(error = %error, %shard, "could not delete an unneeded log");
+                self.settled = None;
             }
         }
     }

@@ -54,16 +54,36 @@ async fn subscribers_that_read_nothing_do_not_block_others_at_their_node() {
     }
     // By now they have received all that their credit allows.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let mut subscription = open(&address, EXPORT, earliest(), 1 << 30).await.unwrap();
+    read_upto(&address, CHANGES).await;
+    drop(stalled);
+}
+
+/// With a single copy, a change is visible once it is recorded as captured. Here the next tick is an
+/// hour away.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_feed_does_not_wait_for_the_next_tick() {
+    let _lock = cluster_lock().await;
+    let settings = "[cluster]\ntick-ms = 3600000\n";
+    let cluster = Cluster::start_in(&std::env::temp_dir(), 1, settings).await;
+    cluster.apply(&format!(
+        "name = \"{EXPORT}\"\n[source]\nkind = \"datagen\"\nshards = 1\nkeys = 10\n\
+         rate-per-second = 200\n"
+    ));
+    cluster.until("it has a shard", |it| !it.shards(EXPORT).is_empty()).await;
+    read_upto(&cluster.addresses()[0], 500).await;
+}
+
+/// Reads the export's only shard from its beginning.
+async fn read_upto(address: &str, sequence: u64) {
+    let mut subscription = open(address, EXPORT, From::Earliest(true), 1 << 30).await.unwrap();
     let mut last = 0;
-    while last < CHANGES {
+    while last < sequence {
         let response = timeout(SOON, subscription.responses.message()).await;
         let response = response.unwrap_or_else(|_| panic!("nothing arrived after {last}"));
         for frame in response.unwrap().unwrap().frames {
             last = Frame::parse(frame).unwrap().last().0;
         }
     }
-    drop(stalled);
 }
 
 /// Documents that compress to next to nothing are read as JSON by a client that accepts answers of

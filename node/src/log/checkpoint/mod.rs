@@ -13,6 +13,7 @@ mod headroom;
 mod motion;
 pub(crate) mod pending;
 pub(crate) mod ticker;
+mod ticks;
 mod troubles;
 mod windows;
 

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::cluster::Control;
 use crate::log::checkpoint::pending::{Pending, Report};
+use crate::log::checkpoint::ticks::Ticks;
 use crate::log::spool::Spool;
 
 /// How often readers without new changes report that they have read their source to the end:
@@ -45,6 +46,8 @@ struct Outbox {
 struct Reports {
     pending: Mutex<Pending>,
     waiting: Notify,
+    /// A feed waits for one of them.
+    awaited: Notify,
 }
 
 /// Reports of one shard under one epoch.
@@ -60,6 +63,11 @@ impl Reporter {
     pub fn captured(&self, at: Sequence, added: Added) {
         let report = Report { epoch: self.epoch, sequence: at, added };
         self.pending(|pending| pending.capture(self.shard, report));
+    }
+
+    /// A feed waits for what was reported as captured, so the next tick comes early.
+    pub(crate) fn hurry(&self) {
+        self.reports.awaited.notify_one();
     }
 
     /// The reader has captured everything that its source has, up to and including `at`.
@@ -104,8 +112,7 @@ impl Checkpointer {
     /// Proposes reports for as long as the node runs. All idle shards together cost one log
     /// entry per `IDLE_INTERVAL`.
     pub async fn run(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(self.control.times().tick());
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(self.control.times().tick());
         let mut idle_ticks = tokio::time::interval(IDLE_INTERVAL);
         idle_ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -113,8 +120,7 @@ impl Checkpointer {
                 () = self.reports.waiting.notified() => {}
                 _ = idle_ticks.tick() => if !self.report_idle() { continue },
             }
-            ticks.tick().await;
-            self.flush_until_recorded().await;
+            ticks.run(&self.reports.awaited, Box::pin(self.flush_until_recorded())).await;
         }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tidegate_connectors::error::Result;
-use tidegate_connectors::memory::Pool;
 use tidegate_proto::v1::{FetchOpen, IndexRows, ShardId};
 use tidegate_proto::{Frame, Sequence};
 use tonic::async_trait;
@@ -48,8 +47,7 @@ pub struct Exchange {
     spool: Arc<Spool>,
     control: Control,
     credit_bytes: u64,
-    /// The memory that fetches use.
-    pool: Pool,
+    is_for_feeds: bool,
 }
 
 impl Exchange {
@@ -57,14 +55,13 @@ impl Exchange {
     /// have `credit_bytes` in flight.
     #[must_use]
     pub fn new(spool: Arc<Spool>, control: Control, credit_bytes: u64) -> Self {
-        let pool = spool.memory().sinks.clone();
-        Self { spool, control, credit_bytes, pool }
+        Self { spool, control, credit_bytes, is_for_feeds: false }
     }
 
-    /// The same for feeds, which use a memory pool of their own.
+    /// The same for feeds, which use a memory pool of their own, and do not wait for a tick.
     #[must_use]
     pub fn for_feeds(self) -> Self {
-        Self { pool: self.spool.memory().feeds.clone(), ..self }
+        Self { is_for_feeds: true, ..self }
     }
 
     /// The same for fetches that have at most `credit_bytes` in flight.
@@ -113,11 +110,12 @@ impl ShardCopies for ClusterCopies {
     }
 
     async fn open(&self, from: &CopyAddress, after: Sequence) -> Result<Box<dyn Fetch>> {
-        let Exchange { spool, control, credit_bytes, pool } = &self.exchange;
+        let Exchange { spool, control, credit_bytes, is_for_feeds } = &self.exchange;
         if self.is_here(from) {
+            let pool = if *is_for_feeds { &spool.memory().feeds } else { &spool.memory().sinks };
             let credit = Credit { bytes: *credit_bytes, memory: pool.account() };
             let fetch = LocalFetch::open(spool, self.shard, from.epoch, after, credit)?;
-            return Ok(Box::new(fetch));
+            return Ok(Box::new(fetch.for_feed(*is_for_feeds)));
         }
         let open = FetchOpen {
             cluster_id: control.identity().cluster_id.clone(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidegate_connectors::error::{Error, ErrorKind, Result};
 use tidegate_connectors::memory::{Account, Grant};
 use tidegate_proto::v1::{CopyOpen, IndexRows, ShardId};
-use tidegate_proto::{Epoch, NodeId, Sequence};
+use tidegate_proto::{Epoch, Frame, NodeId, Sequence};
 use tonic::async_trait;
 
 use crate::log::exchange::fetch::{Fetch, Fetched, OLDEST};
@@ -45,6 +45,8 @@ pub(super) struct LocalFetch {
     grant: Grant,
     /// The oldest batch was asked for and there is none, which the first call reports.
     retains_nothing: bool,
+    /// Somebody waits for each batch: see [`ShardLog::is_awaited`].
+    is_feed: bool,
 }
 
 /// How many bytes of a fetch may be in flight.
@@ -74,7 +76,12 @@ impl LocalFetch {
         // At most half of the credit, so that the next read overlaps the previous transfer.
         let (chunk_bytes, memory) = ((credit.bytes / 2).min(CHUNK_BYTES), credit.memory);
         let grant = memory.hold(0);
-        Ok(Self { log, epoch, after, stable, chunk_bytes, memory, grant, retains_nothing })
+        let is_feed = false;
+        Ok(Self { log, epoch, after, stable, chunk_bytes, memory, grant, retains_nothing, is_feed })
+    }
+
+    pub(super) fn for_feed(self, is_feed: bool) -> Self {
+        Self { is_feed, ..self }
     }
 
     fn check_epoch(&self) -> Result<()> {
@@ -211,8 +218,11 @@ impl Fetch for LocalFetch {
             self.grant.resize(0);
             let bytes = self.memory.room(1, self.chunk_bytes);
             let frames = self.log.read(self.after, usize::try_from(bytes).unwrap_or(usize::MAX))?;
-            if let Some(last) = frames.last() {
-                self.after = last.last();
+            self.after = frames.last().map_or(self.after, Frame::last);
+            if self.is_feed {
+                self.log.followed(self.after);
+            }
+            if !frames.is_empty() {
                 self.retains_nothing = false;
                 self.grant.resize(frames.iter().map(|frame| frame.bytes().len() as u64).sum());
                 return Ok(Fetched { frames, stable, index: None });
@@ -296,6 +306,7 @@ mod tests {
     use std::path::Path;
     use std::time::Duration;
 
+    use tidegate_connectors::kit::OwnedTask;
     use tidegate_proto::v1::{Operation, Progress};
     use tidegate_proto::{BatchBuilder, Codec, Draft, Frame, Stamp};
     use tidegate_raft_store::Stop;
@@ -315,6 +326,11 @@ mod tests {
     }
 
     fn append(log: &ShardLog, first: u64) {
+        append_unrecorded(log, first);
+        log.set_stable(Sequence(first));
+    }
+
+    fn append_unrecorded(log: &ShardLog, first: u64) {
         let mut out = BatchBuilder::default();
         out.push(&Draft {
             operation: Operation::Delete,
@@ -326,7 +342,6 @@ mod tests {
         });
         let stamp = Stamp { epoch: EPOCH, first: Sequence(first), ..Stamp::default() };
         log.append(&out.encode(stamp, Codec::None), &Progress::default(), None).unwrap();
-        log.set_stable(Sequence(first));
     }
 
     #[tokio::test]
@@ -340,6 +355,35 @@ mod tests {
         let sent = tokio::time::timeout(Duration::from_secs(5), Outbound::next(&mut sender, true));
         let sent = sent.await.expect("it waits, though nothing will happen").unwrap();
         assert_eq!((sent.frames.len(), sent.stable), (0, Sequence(2)));
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_is_awaited_only_by_a_feed_that_has_caught_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let (spool, log) = owned(dir.path());
+        let _syncing = OwnedTask::spawn(Arc::clone(&spool).keep_synced());
+        let open = |is_feed| {
+            let credit = Credit { bytes: 1 << 20, memory: spool.memory().feeds.account() };
+            let fetch = LocalFetch::open(&spool, log.shard(), EPOCH, Sequence(0), credit);
+            fetch.unwrap().for_feed(is_feed)
+        };
+        append(&log, 1);
+        append_unrecorded(&log, 2);
+        append_unrecorded(&log, 3);
+        log.safe().reached(Sequence(3)).await.unwrap();
+        Fetch::next(&mut open(false)).await.unwrap();
+        assert!(!log.is_awaited(), "a writer can wait for the tick");
+
+        let mut feed = open(true);
+        Fetch::next(&mut feed).await.unwrap();
+        assert!(log.is_awaited());
+        log.set_stable(Sequence(2));
+        assert!(!log.is_awaited(), "the feed is behind, or gone");
+        Fetch::next(&mut feed).await.unwrap();
+        assert!(log.is_awaited());
+        log.set_stable(Sequence(3));
+        Fetch::next(&mut feed).await.unwrap();
+        assert!(!log.is_awaited(), "nothing is left to record");
     }
 
     #[tokio::test]

@@ -131,6 +131,11 @@ impl Copies {
         self.seen.get(&node).is_some_and(|copy| copy.connection == connection)
     }
 
+    /// Whether a copy has connected under this owner.
+    pub(crate) fn any_seen(&self) -> bool {
+        !self.seen.is_empty()
+    }
+
     pub(crate) fn seen(&self) -> BTreeMap<NodeId, Copy> {
         self.seen.clone()
     }

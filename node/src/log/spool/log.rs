@@ -11,6 +11,7 @@ mod read;
 pub(super) mod recent;
 mod repair;
 mod rows;
+mod touched;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -102,15 +103,27 @@ struct Inner {
     fill: Option<IndexFill>,
     /// On a copy whose index has unknown keys: their repair.
     repair: Option<IndexRepair>,
+    /// The sequence that the foremost feed of this node reads next; 0 for none.
+    wanted: Sequence,
+    /// False if the spool is known to have no [`DeleteScan`] of this log.
+    may_have_scan: bool,
 }
 
 impl ShardLog {
     pub(super) fn new(spool: Weak<Spool>, shard: ShardId, head: Head, recent: Recent) -> Self {
         let log_state = LogState::new(head);
         let marks = log_state.marks();
-        let (appended_bytes, novelty) = (0, false);
-        let (index, fill, repair) = (None, None, None);
-        let inner = Inner { log_state, recent, appended_bytes, index, novelty, fill, repair };
+        let inner = Inner {
+            log_state,
+            recent,
+            appended_bytes: 0,
+            index: None,
+            novelty: false,
+            fill: None,
+            repair: None,
+            wanted: Sequence(0),
+            may_have_scan: true,
+        };
         Self {
             spool,
             shard,
@@ -226,8 +239,10 @@ impl ShardLog {
             inner.recent.remember(frame.clone());
         }
         self.publish(inner);
-        self.stirred.notify_one();
-        spool.notify_appended();
+        if inner.log_state.copies().any_seen() {
+            self.stirred.notify_one();
+        }
+        spool.unsynced.add(self.shard);
         // The batch is written even if this fails.
         self.repair_index(spool, inner)
     }
@@ -349,24 +364,6 @@ impl ShardLog {
         let mut batch = WriteBatch::default();
         batch.put(Key::Head(self.shard).encode(), inner.log_state.head().encode());
         spool.write(batch)
-    }
-
-    /// Whether the stream has changed this key since the reader started.
-    pub fn is_touched(&self, collection: &str, key: &[u8]) -> Result<bool> {
-        let key = Key::Touched(self.shard, collection, key).encode();
-        let spool = self.spool()?;
-        let found = spool.db.get_pinned(key).map(|value| value.is_some());
-        found.map_err(|error| {
-            Error::new(ErrorKind::Corrupt, "look up a touched key in the spool").because(error)
-        })
-    }
-
-    /// Forgets all touched keys: before a reader starts, and once its snapshot is complete.
-    pub fn forget_touched(&self) -> Result<()> {
-        let (from, end) = Key::all_touched(self.shard);
-        let mut batch = WriteBatch::default();
-        batch.delete_range(from, end);
-        self.spool()?.write(batch)
     }
 
     /// Marks the log as removed, and wakes those who wait for stable batches.

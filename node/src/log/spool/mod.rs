@@ -15,6 +15,7 @@ pub(crate) mod retention;
 pub(crate) mod room;
 mod size;
 mod store;
+mod sync;
 #[cfg(test)]
 mod tests;
 

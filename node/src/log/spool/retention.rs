@@ -133,9 +133,9 @@ pub async fn run(spool: Arc<Spool>, mut keep: impl FnMut(ShardId) -> Option<Keep
             tracing::warn!(free_mib = free, "the disk is nearly full: dropping delivered changes");
         }
         was_short = short;
-        let shards = spool.held();
-        marks.retain(|shard, _| shards.contains(shard));
-        for shard in shards {
+        marks.retain(|shard, _| spool.log(*shard).is_some());
+        for shard in spool.held() {
+            tokio::task::consume_budget().await;
             let (Some(log), Some(keep)) = (spool.log(shard), keep(shard)) else { continue };
             let keep = if short { keep.without_delivered() } else { keep };
             // Without a mark at its start, a log that no longer grows would never be truncated.
@@ -163,6 +163,9 @@ pub async fn run(spool: Arc<Spool>, mut keep: impl FnMut(ShardId) -> Option<Keep
 /// Records the deletes after `since` that sinks miss; `None` if they miss none. Returns the last
 /// sequence that may be dropped afterwards.
 async fn record_deletes(log: &Arc<ShardLog>, since: Option<Sequence>) -> Result<Sequence> {
+    if since.is_none() && !log.may_have_deletes() {
+        return Ok(Sequence(u64::MAX));
+    }
     let log = Arc::clone(log);
     let scanned = tokio::task::spawn_blocking(move || {
         let Some(since) = since else {

@@ -11,13 +11,13 @@ use tidegate_connectors::memory::Memory;
 use tidegate_proto::v1::{Progress, ShardId};
 use tidegate_proto::{Epoch, Frame, Sequence};
 use tidegate_raft_store::Stop;
-use tokio::sync::Notify;
 
 use crate::log::spool::database::{self, settings};
 use crate::log::spool::epochs::EpochStarts;
 use crate::log::spool::keys::{self, Key};
 use crate::log::spool::log::recent::Recent;
 use crate::log::spool::log::{Head, ShardLog, drop_index};
+use crate::log::spool::sync::Unsynced;
 
 const FORMAT: u8 = 2;
 const HEAD_VERSION: u8 = 2;
@@ -46,8 +46,7 @@ pub struct Spool {
     options: SpoolOptions,
     memory: Memory,
     logs: Mutex<HashMap<ShardId, Arc<ShardLog>>>,
-    /// Notified by every append.
-    appended: Notify,
+    pub(super) unsynced: Unsynced,
 }
 
 impl Spool {
@@ -66,8 +65,8 @@ impl Spool {
         let db = DB::open(&settings(stop, memory.database_bytes), &options.dir)
             .map_err(|error| cannot_open(&options.dir, error))?;
         check_format(&db, &options.dir)?;
-        let (logs, appended) = (Mutex::default(), Notify::new());
-        let spool = Arc::new(Self { db, options, memory, logs, appended });
+        let (logs, unsynced) = Default::default();
+        let spool = Arc::new(Self { db, options, memory, logs, unsynced });
         spool.load()?;
         Ok(spool)
     }
@@ -125,38 +124,6 @@ impl Spool {
         self.write(batch)
     }
 
-    /// Syncs after appends for as long as the node runs: one fsync covers everything
-    /// appended before it. A failed fsync ends the process, since the result of a
-    /// second try cannot be trusted (Rebello et al., "Can Applications Recover from
-    /// fsync Failures?", 2020).
-    pub async fn keep_synced(self: Arc<Self>) {
-        loop {
-            self.appended.notified().await;
-            let logs: Vec<_> = self.logs().values().cloned().collect();
-            let dirty: Vec<_> =
-                logs.iter().filter_map(|log| Some((log, log.unsynced()?))).collect();
-            if dirty.is_empty() {
-                continue;
-            }
-            if let Err(error) = self.sync().await {
-                tracing::error!(error = %error, "fsync of the spool failed; ending the process");
-                std::process::abort();
-            }
-            for (log, (upto, cuts)) in dirty {
-                log.set_synced(upto, cuts);
-            }
-        }
-    }
-
-    /// Brings everything written before to the disk. If that fails, the process must not
-    /// use this spool any longer.
-    pub async fn sync(self: &Arc<Self>) -> Result<()> {
-        let fail = |why: String| Error::new(ErrorKind::Corrupt, "sync the spool").because(why);
-        let spool = Arc::clone(self);
-        let synced = tokio::task::spawn_blocking(move || spool.db.flush_wal(true)).await;
-        synced.map_err(|error| fail(error.to_string()))?.map_err(|error| fail(error.to_string()))
-    }
-
     /// Removes from the disk all that was deleted so far. Rewrites the whole spool, and blocks meanwhile.
     pub(crate) fn compact(&self) -> Result<()> {
         let failed = |error| Error::new(ErrorKind::Unavailable, "compact the spool").because(error);
@@ -190,10 +157,6 @@ impl Spool {
             return Err(Error::new(ErrorKind::Unavailable, why));
         }
         Ok(())
-    }
-
-    pub(super) fn notify_appended(&self) {
-        self.appended.notify_one();
     }
 
     /// Writes without waiting for the disk; [`Spool::keep_synced`] does that.

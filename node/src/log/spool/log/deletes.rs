@@ -57,6 +57,7 @@ impl ShardLog {
     /// `since`. For one caller, which may truncate the log only up to the result's `upto`.
     pub fn scan_deletes(&self, since: Sequence) -> Result<DeleteScan> {
         let spool = self.spool()?;
+        self.inner().may_have_scan = true;
         let gone = Sequence(self.first().0 - 1);
         let mut write = WriteBatch::default();
         let known = self.looked()?.filter(|it| {
@@ -105,16 +106,23 @@ impl ShardLog {
         self.inner().index.is_some_and(|index| index.kept == Kept::Documents)
     }
 
-    /// Discards the recorded deletes, once no sink misses any.
+    /// Whether [`ShardLog::forget_deletes`] may have something to do. Reads no disk.
+    pub(in crate::log::spool) fn may_have_deletes(&self) -> bool {
+        self.inner().may_have_scan
+    }
+
+    /// Discards the recorded deletes, once no sink misses any. For the caller of
+    /// [`ShardLog::scan_deletes`].
     pub fn forget_deletes(&self) -> Result<()> {
-        if self.looked()?.is_none() {
-            return Ok(());
+        if self.looked()?.is_some() {
+            let mut write = WriteBatch::default();
+            let (from, end) = Key::all_deleted(self.shard);
+            write.delete_range(from, end);
+            write.delete(Key::DeleteScan(self.shard).encode());
+            self.spool()?.write(write)?;
         }
-        let mut write = WriteBatch::default();
-        let (from, end) = Key::all_deleted(self.shard);
-        write.delete_range(from, end);
-        write.delete(Key::DeleteScan(self.shard).encode());
-        self.spool()?.write(write)
+        self.inner().may_have_scan = false;
+        Ok(())
     }
 
     /// The next keys after this one whose last change is a delete, with the last key examined;

@@ -41,6 +41,19 @@ impl ShardLog {
         self.change(|log_state| log_state.set_stable(upto));
     }
 
+    /// A feed has read everything up to `upto`.
+    pub(crate) fn followed(&self, upto: Sequence) {
+        let mut inner = self.inner();
+        inner.wanted = inner.wanted.max(upto.next());
+    }
+
+    /// Whether a feed has read all that is stable, and only a checkpoint can make more stable.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let inner = self.inner();
+        let Marks { safe, stable, .. } = inner.log_state.marks();
+        stable < inner.wanted && stable < safe
+    }
+
     /// Besides this node, which is the owner, `others` are recorded as in sync.
     pub fn set_in_sync(&self, others: BTreeSet<NodeId>) {
         self.change(|log_state| log_state.with_copies(|copies| copies.set_in_sync(others)));
@@ -86,8 +99,8 @@ impl ShardLog {
         self.inner().log_state.copies().joining().clone()
     }
 
-    /// Waits until something was appended, or a copy connected, disconnected or got its key
-    /// index, since the last call returned. For one caller.
+    /// Waits until a copy has connected, disconnected or got its key index, or something was
+    /// appended for copies, since the last call returned. For one caller.
     pub async fn stirred(&self) {
         self.stirred.notified().await;
     }
